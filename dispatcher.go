@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/line"
 	"github.com/xmpp-push/push/internal/names"
 	"github.com/xmpp-push/push/internal/sendqueue"
@@ -27,23 +28,32 @@ import (
 //  3. It calls the Publisher, which waits for the reply.
 //  4. It frees the slot, and passes the reply to the account.
 //
+// The first two steps are usually quick. If they are not, the attempt lends its
+// slot to the next notification, and gets another one before step 3. The hooks
+// are not simply called before the queue, because their answers would be old
+// when the notification goes out.
+//
 // If the Publisher has not returned soon after Policy.ReplyTimeout, the attempt
 // hangs. It loses its slot, so that other attempts can start. The registration
 // is not notified again until the Publisher returns, because the notification
 // may have been sent.
 
-// A Dispatcher publishes the notifications of Accounts, and makes all calls of
-// the host's code for them. Each Engine has one. A cluster, which keeps its
-// Accounts itself, creates one for each node. A server does not need this type.
+// A Dispatcher is only for a cluster, which creates one for each node. It
+// publishes the notifications of Accounts, and makes all calls of the host's
+// code for them. Each Engine has one of its own.
 //
 // A Dispatcher must be created with [NewDispatcher]. It is safe for
 // simultaneous use.
 type Dispatcher struct {
 	*hostCode
 	accounts Accounts
+	// maxLent limits the slots that the attempts for a service lend. Further
+	// attempts would only wait in the line of a hook. It is zero if nothing
+	// before the Publisher can be slow.
+	maxLent int
 
-	// sendCtx is the context for calls of the Publisher. It ends when no more
-	// notifications are sent.
+	// sendCtx is the context for calls of the Publisher and its hooks. It ends
+	// when no more notifications are sent.
 	sendCtx     context.Context
 	stopSending context.CancelFunc
 	// refusesDelays is set if a delayed notification would be lost.
@@ -62,7 +72,8 @@ type Dispatcher struct {
 	sweeper *time.Timer              // calls sweep
 }
 
-// Accounts gives a [Dispatcher] access to the Accounts that it publishes for.
+// Accounts is only for a cluster. It gives a [Dispatcher] access to the
+// Accounts that it publishes for.
 //
 // The Dispatcher calls the methods from several goroutines, and they may block.
 // Each method calls its function at most once, before it returns and while
@@ -79,8 +90,9 @@ type Accounts interface {
 	End(account string, k Key, reply Reply, ended func(a *Account, res Result, now time.Time))
 }
 
-// NewDispatcher returns a Dispatcher, or an error that lists everything wrong
-// with cfg. It calls Observer.Started. It does not use cfg.Store.
+// NewDispatcher is only for a cluster. It returns a Dispatcher, or an error
+// that lists everything wrong with cfg. It calls Observer.Started. It does not
+// use cfg.Store.
 func NewDispatcher(cfg Config, accounts Accounts) (*Dispatcher, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -88,12 +100,19 @@ func NewDispatcher(cfg Config, accounts Accounts) (*Dispatcher, error) {
 	h := new(hostCode)
 	h.init(cfg)
 	h.reportStart()
-	return newDispatcher(h, accounts), nil
+	d := newDispatcher(h, accounts)
+	d.maxLent += hostcall.Slots // Accounts.Begin can be slow
+	return d, nil
 }
 
 func newDispatcher(h *hostCode, accounts Accounts) *Dispatcher {
 	d := &Dispatcher{hostCode: h, accounts: accounts}
 	d.sendCtx, d.stopSending = context.WithCancel(h.ctx)
+	for _, hook := range []any{h.cfg.Unread, h.cfg.Subscriptions, h.cfg.Veto} {
+		if hook != nil {
+			d.maxLent += hostcall.Slots
+		}
+	}
 	return d
 }
 
@@ -120,6 +139,11 @@ const (
 	maxHangingAttempts = 64
 	// removeQueueAfter is how long an unused serviceQueue is kept.
 	removeQueueAfter = 10 * time.Minute
+	// lendAfter is how long an attempt keeps its slot before it is ready.
+	lendAfter = 20 * time.Millisecond
+	// freshFor is how long the answers of the hooks can wait for a slot. The
+	// hooks are called again after that.
+	freshFor = 2 * time.Second
 )
 
 // An attempt is one try to send a notification.
@@ -140,8 +164,12 @@ type attempt struct {
 	// again is set if the registration must be queued in againLane afterwards.
 	again     bool
 	againLane sendqueue.Lane
-	sending   bool // the Publisher has been called
-	hangs     bool
+	// lender lends the slot. It is nil once the attempt is ready.
+	lender *time.Timer
+	// gotSlot is closed when the attempt gets a slot for the one it has lent.
+	gotSlot chan struct{}
+	sending bool // the Publisher has been called
+	hangs   bool
 	// expiry calls abandon. It is nil unless the attempt hangs.
 	expiry *time.Timer
 	// recorded is set when the account has got, or is getting, the result.
@@ -151,7 +179,11 @@ type attempt struct {
 // Update must be called for each registration that [Account.Due] returns, and
 // should be called for each one that was removed. Nothing else may use the
 // Account during the call. Update does not block.
-func (d *Dispatcher) Update(a *Account, k Key, now time.Time) {
+func (d *Dispatcher) Update(a *Account, k Key, now time.Time) { d.update(a, k, now, false) }
+
+// update implements Update. If hadTurn is set, the registration has already
+// waited in the queue, and goes to its front.
+func (d *Dispatcher) update(a *Account, k Key, now time.Time, hadTurn bool) {
 	device := sendqueue.Device{Account: a.name, Node: k.Node}
 	r := a.find(k)
 	d.mu.Lock()
@@ -159,6 +191,9 @@ func (d *Dispatcher) Update(a *Account, k Key, now time.Time) {
 	if r == nil {
 		if q := d.queues.Get(k.Service); q != nil {
 			q.Remove(device)
+			if current := q.attempts[device]; current != nil {
+				current.again = false
+			}
 		}
 		return
 	}
@@ -179,6 +214,9 @@ func (d *Dispatcher) Update(a *Account, k Key, now time.Time) {
 		current.againLane = lane
 	default:
 		q.Add(device, lane)
+		if hadTurn {
+			q.Hurry(device)
+		}
 		d.startAttempts(q)
 	}
 }
@@ -196,6 +234,7 @@ func (d *Dispatcher) queueFor(name string) *serviceQueue {
 	}
 	q.Gate = q.service
 	q.Slots = d.policy.ServiceInFlight
+	q.MaxLent = d.maxLent
 	d.queues.Set(name, q)
 	if d.queues.Len() == 1 && d.ctx.Err() == nil {
 		setTimer(&d.sweeper, removeQueueAfter, d.sweep)
@@ -229,20 +268,66 @@ func (q *serviceQueue) keepFor(d time.Duration, now time.Time) {
 // startAttempts starts an attempt for each notification that gets a slot now.
 // d.mu must be held.
 func (d *Dispatcher) startAttempts(q *serviceQueue) {
-	for q.Waiting() > 0 && q.hanging < maxHangingAttempts && d.sendCtx.Err() == nil {
+	for q.hanging < maxHangingAttempts && d.sendCtx.Err() == nil {
 		now := d.now()
 		p, retryAt := q.Next(now)
 		if p == nil {
 			d.startAttemptsAt(q, retryAt, now)
 			return
 		}
+		if a := q.attempts[p.Device]; a != nil {
+			close(a.gotSlot)
+			continue
+		}
 		ctx, cancel := context.WithCancel(d.sendCtx)
 		a := &attempt{Publish: p, queue: q, key: Key{Service: q.name, Node: p.Node}, cancel: cancel}
 		a.work.CallWaits().Set(p.Lane == sendqueue.Call)
 		q.attempts[p.Device] = a
+		if d.maxLent > 0 {
+			a.lender = time.AfterFunc(lendAfter, func() { d.lend(a) })
+		}
 		d.ops.add(1)
 		go d.run(ctx, a)
 	}
+}
+
+// lend lends the slot of an attempt, unless the attempt is ready by now.
+func (d *Dispatcher) lend(a *attempt) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if a.lender != nil {
+		a.queue.Lend(a.Publish)
+		d.startAttempts(a.queue)
+	}
+}
+
+// stopLender is called when an attempt is ready or has ended. d.mu must be
+// held.
+func (a *attempt) stopLender() {
+	stopTimer(a.lender)
+	a.lender = nil
+}
+
+// awaitSlot is called when an attempt is ready. If the attempt has lent its
+// slot, awaitSlot waits for another one, but not longer than freshFor.
+func (d *Dispatcher) awaitSlot(ctx context.Context, a *attempt) (hasSlot, isBroken bool) {
+	q := a.queue
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	a.stopLender()
+	if q.SetReady(a.Publish, true) {
+		return true, false
+	}
+	a.gotSlot = make(chan struct{})
+	d.startAttempts(q)
+	d.mu.Unlock()
+	select {
+	case <-a.gotSlot:
+	case <-ctx.Done():
+	case <-time.After(freshFor):
+	}
+	d.mu.Lock()
+	return q.SetReady(a.Publish, false), q.service.Broken()
 }
 
 // startAttemptsAt calls startAttempts at the given time or earlier, unless the
@@ -277,7 +362,7 @@ func (d *Dispatcher) run(ctx context.Context, a *attempt) {
 	result := sendqueue.Unsent
 	defer func() { d.finish(a, reply, result) }() // also if the Publisher ends the goroutine
 
-	hookCtx := line.WithWork(d.ctx, &a.work)
+	hookCtx := line.WithWork(d.sendCtx, &a.work)
 	d.accounts.Begin(hookCtx, a.Account, a.key, func(n Notification, now time.Time) {
 		a.n = n
 		a.began = now
@@ -289,17 +374,22 @@ func (d *Dispatcher) run(ctx context.Context, a *attempt) {
 	if a.began.IsZero() {
 		return
 	}
-	if veto := d.callPublishHooks(hookCtx, &a.n); !veto.OK() {
-		reply = veto
-		return
-	}
-	d.accounts.View(a.Account, func(account *Account, now time.Time) {
-		if left := account.wantedFor(a.key, a.began, now); left > 0 {
-			a.until = d.now().Add(left)
+	for taken := a.n; ; a.n = taken {
+		if veto := d.callPublishHooks(hookCtx, &a.n); !veto.OK() {
+			reply = veto
+			return
 		}
-	})
-	if a.until.IsZero() || ctx.Err() != nil {
-		return
+		hasSlot, isBroken := d.awaitSlot(ctx, a)
+		if !d.isWanted(a) || ctx.Err() != nil {
+			return
+		}
+		if hasSlot {
+			break
+		}
+		if isBroken {
+			reply = replyBroken
+			return
+		}
 	}
 	if !d.markSending(a) {
 		reply = replyTooManyHanging
@@ -314,6 +404,21 @@ func (d *Dispatcher) run(ctx context.Context, a *attempt) {
 		result = sendqueue.Unsent
 	}
 }
+
+// isWanted reports whether the notification of an attempt must still be sent.
+// It sets a.until.
+func (d *Dispatcher) isWanted(a *attempt) bool {
+	a.until = time.Time{}
+	d.accounts.View(a.Account, func(account *Account, now time.Time) {
+		if left := account.wantedFor(a.key, a.began, now); left > 0 {
+			a.until = d.now().Add(left)
+		}
+	})
+	return !a.until.IsZero()
+}
+
+// replyBroken is the reply if the service breaks while an attempt has no slot.
+var replyBroken = Reply{Missing: true, Detail: "not sent, because the service answers nobody"}
 
 // replyTooManyHanging is the reply if markSending returns false.
 var replyTooManyHanging = Reply{
@@ -404,6 +509,7 @@ func (d *Dispatcher) finish(a *attempt, reply Reply, result sendqueue.Result) {
 	a.cancel()
 	q := a.queue
 	d.mu.Lock()
+	a.stopLender()
 	if a.hangs {
 		d.ops.add(1) // see markHanging
 		q.hanging--
@@ -567,14 +673,16 @@ func (d *Dispatcher) VetoStanza(ctx context.Context, r Registration, st Stanza) 
 // Observer returns the functions with which the owner of the Accounts reports
 // what it does. They copy their arguments and never block. The Dispatcher
 // passes the reports to Config.Observer and Config.Logger, in order for each
-// account. Only Read, Decided and Affected are set.
+// account. Only Read, Decided, Affected and Stored are set.
 func (d *Dispatcher) Observer() *Observer {
 	decided := func(number uint64, at time.Time, ev Event, dec *Decision, took time.Duration) {
 		d.logEffects(dec.Account, &dec.Effects)
 		d.reportDecision(number, at, ev, dec, took)
 		d.hooks.quick.Start(dec.Account)
 	}
-	return &Observer{Read: d.reportRead, Decided: decided, Affected: d.reportAffected}
+	return &Observer{
+		Read: d.reportRead, Decided: decided, Affected: d.reportAffected, Stored: d.reportStored,
+	}
 }
 
 // Advise passes a piece of Advice to Config.Resumption, if there is one. It

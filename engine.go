@@ -63,7 +63,14 @@ type Engine struct {
 	closed    atomic.Bool   // the Engine has stopped
 	closeDone chan struct{} // closed when Close has finished
 
-	reads      line.Line // for reads of registrations
+	// storeCtx is the context for calls of the Store, except for the Keeper's.
+	// Close ends it to make room for those. It ends rereadCtx at once, which is
+	// for reads that no event waits for.
+	storeCtx, rereadCtx       context.Context
+	endStoreCalls, endRereads context.CancelFunc
+
+	reads      line.Line // for reads that events wait for
+	rereads    line.Line // for reads of registrations that are in memory
 	writes     line.Line // for the rounds of the loop that writes
 	storeStats storeStats
 	// deferredCount is the number of events that wait for the Store.
@@ -162,10 +169,13 @@ func New(cfg Config) (*Engine, error) {
 func newEngine(cfg Config) *Engine {
 	e := &Engine{
 		closeDone: make(chan struct{}),
-		reads:     line.Line{Slots: storeSlots, MaxLate: maxLateQueues},
-		writes:    line.Line{Slots: storeSlots, MaxLate: maxLateQueues},
+		reads:     line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls},
+		rereads:   line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls},
+		writes:    line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls},
 	}
 	e.init(cfg)
+	e.storeCtx, e.endStoreCalls = context.WithCancel(e.ctx)
+	e.rereadCtx, e.endRereads = context.WithCancel(e.storeCtx)
 	e.dispatcher = newDispatcher(&e.hostCode, engineAccounts{e})
 	e.probePort = probe.NewPort(e.sizes)
 	for i := range e.shards {
@@ -287,7 +297,7 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 	if err := e.handle(ctx, ev, d); err != nil {
 		return err
 	}
-	return e.checkStrictly(copyEvent(ev, nil), d, began)
+	return e.checkStrictly(copyEvent(ev, unedited), d, began)
 }
 
 // The method handle handles an event in these steps:
@@ -385,25 +395,7 @@ func (e *Engine) withCallTime(ev Event, arrived time.Time, hasHooks bool) Event 
 
 // isCallEvent reports whether a stanza of ev is a phone call or its end.
 func isCallEvent(ev Event) bool {
-	isCall := func(st Stanza) bool { return st.isCall() }
-	switch ev := ev.(type) {
-	case ArchiveAdded:
-		return isCall(ev.Stanza)
-	case Offline:
-		return isCall(ev.Stanza)
-	case StanzaQueued:
-		return isCall(ev.Stanza)
-	case RoomMessage:
-		return isCall(ev.Stanza)
-	case Groupchat:
-		return isCall(ev.Stanza)
-	case AckDelayed:
-		return slices.ContainsFunc(ev.Stanzas, isCall)
-	case HibernationStart:
-		return slices.ContainsFunc(ev.Stanzas, isCall)
-	default:
-		return false
-	}
+	return slices.ContainsFunc(stanzasOf(ev), func(st Stanza) bool { return st.isCall() })
 }
 
 // isCall reports whether st is a phone call or its end.
@@ -447,6 +439,10 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 	cached *cacheResult, d *Decision) (*entry, error) {
 	s.mu.Lock()
 	en := s.accounts.Get(name)
+	if n&(needsRegistrations|changesStore) == needsRegistrations && en != nil && en.isOutdated() {
+		e.readOutdated(ctx, s, en, isCallEvent(ev))
+		en = s.accounts.Get(name)
+	}
 	useCache := n&(needsRegistrations|changesStore) == needsRegistrations &&
 		(en == nil || !en.Loaded()) && e.restoring.readsAllowed.Load()
 	if useCache && !cached.isCurrent(s) {
@@ -508,7 +504,7 @@ func (e *Engine) decide(s *shard, en *entry, ev Event, f *Facts, d *Decision) ti
 	f.Now = now
 	f.Number = s.nextNumber()
 	en.Handle(ev, *f, d)
-	e.dispatchDue(en, now, &d.Effects)
+	e.dispatchDue(s, en, now, &d.Effects)
 	e.applyEffects(en, now, &d.Effects)
 	e.logEffects(en.name, &d.Effects)
 	if e.reportsDecisions {
@@ -524,12 +520,16 @@ func (e *Engine) decideInBackground(s *shard, en *entry, ev Event, f *Facts, d *
 	e.hooks.quick.Start(en.name)
 }
 
-// dispatchDue passes the notifications that are due to the Dispatcher. It adds
-// the expired ones to eff. The shard's mu must be held.
-func (e *Engine) dispatchDue(en *entry, now time.Time, eff *Effects) {
+// dispatchDue passes the notifications that are due to the Dispatcher, unless
+// they have to wait for a read. It adds the expired ones to eff. s.mu must be
+// held.
+func (e *Engine) dispatchDue(s *shard, en *entry, now time.Time, eff *Effects) {
 	var buf [4]Key
 	for _, k := range en.Due(now, buf[:0], eff) {
-		e.dispatcher.Update(&en.Account, k, now)
+		p := &en.find(k).pace
+		if p.inFlight() || !e.holdForRead(s, en, p.hasCall(), now) {
+			e.dispatcher.Update(&en.Account, k, now)
+		}
 	}
 }
 
@@ -566,12 +566,15 @@ func (as engineAccounts) with(account string, f func(s *shard, en *entry)) {
 	}
 }
 
-func (as engineAccounts) Begin(ctx context.Context, account string, k Key,
+func (as engineAccounts) Begin(_ context.Context, account string, k Key,
 	began func(n Notification, now time.Time)) {
 	e := as.e
 	as.with(account, func(s *shard, en *entry) {
-		e.rereadIfOld(ctx, s, en)
 		now := e.now()
+		if e.holdAgain(s, en, k, now) {
+			s.reschedule(e, en, now)
+			return
+		}
 		var eff Effects
 		n, ok := en.Begin(k, now, &eff)
 		e.affected(en, now, &eff)
@@ -598,7 +601,7 @@ func (as engineAccounts) End(account string, k Key, reply Reply,
 		if res.Store {
 			e.queueUpdate(s, en, k, res.Update)
 		}
-		e.dispatchDue(en, now, &eff)
+		e.dispatchDue(s, en, now, &eff)
 		e.affected(en, now, &eff)
 		s.reschedule(e, en, now)
 	})
@@ -657,8 +660,14 @@ type entry struct {
 	// inHooks is the number of events for which hooks are running. While it is
 	// not zero, the account stays in memory.
 	inHooks int32
-	// readAt is when the registrations were last read, in Unix seconds.
+	// readAt is when the registrations were last read, in Unix seconds. It is
+	// zero if they may have changed since; see isOutdated.
 	readAt uint32
+	// holdUntil is the end of the wait for the latest read; see holdForRead.
+	holdUntil instant
+	// held is set while notifications wait for that read. hadTurn is set if
+	// they have already waited for their push service.
+	held, hadTurn bool
 	// raisingOverdue is set while the goroutine of startRaisingOverdue runs.
 	raisingOverdue bool
 	// restored is set when the account is restored from a snapshot. It is reset
@@ -704,6 +713,9 @@ func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
 		e.cancelNeedlessWrite(en)
 		e.scheduleSnapshot(en, now)
 		next = earlier(next, en.stored.updateAt.time())
+	}
+	if en.held {
+		next = earlier(next, en.holdUntil.time())
 	}
 	if l := en.storeQueue; l != nil {
 		next = earlier(next, earlier(l.nextRead, l.nextWrite))
@@ -777,6 +789,9 @@ func (e *Engine) tickAccount(s *shard, en *entry, now time.Time) {
 	if en.storeQueue != nil {
 		e.startDueStoreCalls(s, en, now)
 	}
+	if en.held && !now.Before(en.holdUntil.time()) {
+		e.endHold(en, now)
+	}
 	if at := en.stored.updateAt; at != 0 && !now.Before(at.time()) {
 		e.updateSnapshot(s, en)
 	}
@@ -792,7 +807,7 @@ func (e *Engine) tickAccount(s *shard, en *entry, now time.Time) {
 		e.decideInBackground(s, en, ev, new(Facts), new(Decision))
 	}
 	var eff Effects
-	e.dispatchDue(en, now, &eff)
+	e.dispatchDue(s, en, now, &eff)
 	e.affected(en, now, &eff)
 }
 

@@ -32,14 +32,7 @@ func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, er
 		return e.inspectStored(ctx, account)
 	}
 	if !en.Loaded() && (en.storeQueue == nil || en.storeQueue.nextRead.IsZero()) {
-		done := e.startRead(s, en)
-		s.mu.Unlock()
-		select {
-		case <-done:
-		case <-ctx.Done():
-		case <-time.After(e.cfg.HookTimeout):
-		}
-		s.mu.Lock()
+		e.awaitRead(ctx, s, en, e.cfg.HookTimeout)
 	}
 	st := en.Status(e.now())
 	if l := en.storeQueue; l != nil {
@@ -96,7 +89,7 @@ type StoreStatus struct {
 func (e *Engine) Store() StoreStatus {
 	c := &e.storeStats
 	st := StoreStatus{
-		Away:      c.unavailable.Load(),
+		Away:      e.isStoreAway(),
 		Deferred:  int(e.deferredCount.Load()),
 		Unwritten: int(e.unwrittenCount.Load()),
 		Calling:   int(c.activeQueues.Load()),
@@ -284,7 +277,7 @@ func (e *Engine) sizes() map[string]int {
 		sizes["callback queues"] += q.Len()
 	}
 	sizes["background"] = e.writes.Waiting()
-	sizes["reads"] = e.reads.Waiting()
+	sizes["reads"] = e.reads.Waiting() + e.rereads.Waiting()
 	sizes["removals"] = int(e.removalCount.Load())
 	maps.DeleteFunc(sizes, func(_ string, n int) bool { return n == 0 })
 	return sizes

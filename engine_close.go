@@ -25,7 +25,8 @@ import (
 // ctx has no deadline. If the Store is a [Keeper], Close passes the remaining
 // notifications to it after some seconds without a successful publish. If some
 // notifications were neither sent nor kept, the error is an *UnsentError that
-// lists them.
+// lists them. Close also returns an *UnsentError if the Keeper has failed, so
+// that phones may be notified again after the restart.
 //
 // If a push service has replied to a notification with an error, Close does not
 // shorten the waits between the tries. Without a Keeper, Close makes one
@@ -52,6 +53,7 @@ func (e *Engine) Close(ctx context.Context) error {
 	}
 	// Without a Keeper, a notification that the host delays would be lost.
 	e.dispatcher.refusesDelays.Store(e.keeper == nil)
+	e.endRereads()
 	for i := range e.shards {
 		s := &e.shards[i]
 		s.mu.Lock()
@@ -60,6 +62,8 @@ func (e *Engine) Close(ctx context.Context) error {
 	}
 	if ctx.Err() == nil {
 		e.sendAndStore(ctx)
+	} else if e.keeper != nil {
+		e.selectHistories() // for the error
 	}
 	e.closed.Store(true)
 	if e.keeper != nil {
@@ -106,14 +110,26 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 
 	storing, stop := context.WithDeadline(ctx, end)
 	defer stop()
-	e.ops.wait(storing) // until the results of the canceled publishes are recorded
-	if e.keeper != nil {
-		e.storeSnapshots(storing)
+	if e.keeper == nil {
+		e.ops.wait(storing)
+		return
 	}
+	// The results of the last publishes are usually recorded at once. But other
+	// operations can hang, so Close does not wait long for them.
+	e.waitForOps(storing, reserved/4)
+	e.storeSnapshots(storing)
+	e.waitForOps(storing, reserved/4)
+}
+
+// waitForOps waits until no operation is running, but not longer than limit.
+func (e *Engine) waitForOps(ctx context.Context, limit time.Duration) {
+	ctx, stop := context.WithTimeout(ctx, limit)
+	defer stop()
+	e.ops.wait(ctx)
 }
 
 // UnsentError is returned by Close if notifications were neither sent nor
-// stored, or if events were not decided.
+// stored, if events were not decided, or if the Keeper has failed.
 type UnsentError struct {
 	// Unsent lists the notifications, ordered by account.
 	Unsent []Unsent
@@ -122,6 +138,9 @@ type UnsentError struct {
 	// removals that the Store has not confirmed. The events of an account are
 	// in order. They can be passed to another Engine.
 	Undecided []Event
+
+	// unkept is the number of further accounts whose snapshots are not current.
+	unkept int
 }
 
 // Unsent is a notification that was not sent before the Engine was closed.
@@ -134,11 +153,15 @@ type Unsent struct {
 }
 
 func (e *UnsentError) Error() string {
+	text := fmt.Sprintf("push: closed with %d notifications unsent", len(e.Unsent))
 	if len(e.Undecided) > 0 {
-		return fmt.Sprintf("push: closed with %d notifications unsent and %d events undecided",
-			len(e.Unsent), len(e.Undecided))
+		text += fmt.Sprintf(" and %d events undecided", len(e.Undecided))
 	}
-	return fmt.Sprintf("push: closed with %d notifications unsent", len(e.Unsent))
+	if e.unkept > 0 {
+		text += fmt.Sprintf("; the Keeper has not stored the state of %d accounts, "+
+			"whose phones may ring twice", e.unkept)
+	}
+	return text
 }
 
 // giveUpAfter is the minimum time for which Close tries to send notifications.
@@ -243,6 +266,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 				l.nextRead = now
 			}
 		}
+		e.endHold(en, now)
 		en.flush(now, flushOptions{quiet: e.keeper == nil, refused: refused})
 		s.reschedule(e, en, now)
 		s.mu.Unlock()
@@ -313,12 +337,15 @@ func (e *Engine) removeAccounts() error {
 	for s, en := range e.accounts {
 		lost.Undecided = append(lost.Undecided, e.dropDeferred(en)...)
 		if !en.isSnapshotCurrent() {
+			if (en.stored.exists || en.stored.forHistory) && !en.hasUnsent() {
+				lost.unkept++
+			}
 			lost.Unsent = append(lost.Unsent, en.dropUnsent()...)
 		}
 		s.accounts.Delete(en.name)
 		s.queue.Set(en, time.Time{})
 	}
-	if len(lost.Unsent) == 0 && len(lost.Undecided) == 0 {
+	if len(lost.Unsent) == 0 && len(lost.Undecided) == 0 && lost.unkept == 0 {
 		return nil
 	}
 	slices.SortStableFunc(lost.Unsent, func(a, b Unsent) int {
@@ -474,13 +501,14 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 	}
 	snap.upToDate = state != nil && sum == snap.checksum
 	snap.justChecked = snap.upToDate
-	if snap.upToDate || state == nil && !snap.exists {
+	if snap.upToDate || state == nil && !snap.exists || !e.mayKeep(en) {
 		snap.isDue = false
 		return nil
 	}
 	name := en.name
 	return &storeCall{
 		hook: &e.hooks.keep,
+		ctx:  e.ctx,
 		run:  func(ctx context.Context) error { return e.keeper.Keep(ctx, name, state) },
 		apply: func(err error) {
 			if err != nil { // the Keeper may have made the change nevertheless
@@ -494,6 +522,13 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 			snap.checksum = sum
 		},
 	}
+}
+
+// mayKeep reports whether the Engine may replace the account's snapshot. One
+// that has not been restored yet can contain notifications. So only Close
+// replaces it, and only to save others. The shard's mu must be held.
+func (e *Engine) mayKeep(en *entry) bool {
+	return e.restoring.complete.Load() || en.stored.exists || e.closing.Load() && en.hasUnsent()
 }
 
 // snapshot returns a snapshot of the account and its checksum. The shard's mu
@@ -517,7 +552,7 @@ func (en *entry) isSnapshotCurrent() bool {
 // the account's snapshot. The shard's mu must be held.
 func (e *Engine) mustUpdateSnapshot(en *entry) bool {
 	if e.needsSnapshot(en) {
-		return !en.stored.upToDate
+		return !en.stored.upToDate && e.mayKeep(en)
 	}
 	return en.stored.exists
 }
@@ -528,9 +563,9 @@ func (e *Engine) mustUpdateSnapshot(en *entry) bool {
 // Engine stores all histories while it runs. Otherwise Close stores those of
 // some accounts. These limits keep Close fast.
 const (
-	maxHistories    = 10_000      // accounts
-	maxHistoryBytes = 16 << 20    // their estimated size
-	historyTime     = time.Second // to store them
+	maxHistories    = 10_000          // accounts
+	maxHistoryBytes = 16 << 20        // their estimated size
+	historyTime     = 5 * time.Second // to store them
 )
 
 // hasHistory reports whether a device was notified of a stanza that may still
@@ -567,22 +602,27 @@ func (en *entry) estimatedSize() (size int) {
 }
 
 // storeSnapshots is called by Close. It stores the unsent notifications, and
-// deletes the snapshots that are no longer needed. Then it stores the histories
-// that selectHistories selects. It returns when ctx ends, even if it has not
-// stored everything.
+// deletes the snapshots that are no longer needed. The histories follow after
+// that, or after half of the time until the deadline of ctx. storeSnapshots
+// returns when ctx ends, even if it has not stored everything.
 func (e *Engine) storeSnapshots(ctx context.Context) {
-	e.updateSnapshots(ctx)
-	if e.selectHistories() {
-		ctx, stop := context.WithTimeout(ctx, historyTime)
-		defer stop()
-		e.updateSnapshots(ctx)
+	// Other calls must occupy neither an account nor the slots.
+	e.endStoreCalls()
+	e.writes.Widen(maxHangingStoreCalls)
+	end, _ := ctx.Deadline()
+	isDone := e.updateSnapshots(ctx, time.Until(end)/2)
+	e.selectHistories()
+	if isDone {
+		e.updateSnapshots(ctx, historyTime)
+	} else {
+		e.updateSnapshots(ctx, time.Until(end))
 	}
 }
 
 // selectHistories sets storedSnapshot.forHistory for the accounts whose
 // histories must be stored. If there are too many, it prefers the accounts that
-// were active last. It returns false if there are no such accounts.
-func (e *Engine) selectHistories() bool {
+// were active last.
+func (e *Engine) selectHistories() {
 	type candidate struct {
 		s    *shard
 		en   *entry
@@ -606,12 +646,14 @@ func (e *Engine) selectHistories() bool {
 		c.en.stored.forHistory = true
 		c.s.mu.Unlock()
 	}
-	return len(all) > 0
 }
 
 // updateSnapshots calls updateSnapshot for all accounts that need it. It
-// returns when all snapshots are up to date, or when ctx ends.
-func (e *Engine) updateSnapshots(ctx context.Context) {
+// returns true when all snapshots are up to date. It returns false if ctx ends
+// or the time limit passes first.
+func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) bool {
+	ctx, stop := context.WithTimeout(ctx, limit)
+	defer stop()
 	for _, en := range e.accounts {
 		// Check each account at least once, and try again after earlier errors.
 		en.stored.upToDate = false
@@ -629,13 +671,13 @@ func (e *Engine) updateSnapshots(ctx context.Context) {
 			}
 		}
 		if len(left) == 0 {
-			return
+			return true
 		}
 		// Wait for the accounts one after another. The Keeper is called for
 		// them in about the same order.
 		for _, en := range left {
 			if !e.waitForSnapshot(ctx, en) {
-				return
+				return false
 			}
 		}
 	}
@@ -723,38 +765,49 @@ func (p *restoreProgress) allowReads() {
 // An account must be restored before its registrations are read. So the Engine
 // reads no registrations at first, and events have to wait. To limit this
 // delay, the Engine starts to read registrations after Config.StoreTimeout or
-// after the first error, whichever is earlier. If the registrations of an
-// account are read before it is restored, its snapshot is ignored.
+// after the second error, whichever is earlier. If the registrations of an
+// account are read before it is restored, it only adopts the notifications of
+// its snapshot. Its phones can then ring twice.
 func (e *Engine) restoreAll() {
 	timer := time.AfterFunc(e.cfg.StoreTimeout, e.restoring.allowReads)
 	defer timer.Stop()
 	seen := make(map[string]bool)
 	for n := 1; ; n++ {
-		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen) })
-		e.restoring.allowReads()
+		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
+		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
+		e.restoring.complete.Store(err == nil)
+		isOver := err == nil || e.ctx.Err() != nil
+		if isOver || n == 2 {
+			e.restoring.allowReads()
+		}
 		if n == 1 {
 			e.ops.add(-1)
 		}
-		if err == nil || e.ctx.Err() != nil {
-			e.restoring.complete.Store(err == nil)
+		if isOver {
 			return
 		}
 		e.warn("push: stored notifications cannot be read", "", err)
 		select {
 		case <-time.After(retryIn(n)):
 		case <-e.ctx.Done():
+			e.restoring.allowReads()
 			return
 		}
 	}
 }
 
 // restoreUnseen restores the accounts that are not in seen, and adds them to
-// it.
-func (e *Engine) restoreUnseen(seen map[string]bool) error {
-	for k, err := range e.keeper.Kept(e.ctx) {
+// it. The argument limit is the time for each snapshot.
+func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error {
+	ctx, cancel := context.WithCancel(e.ctx)
+	defer cancel()
+	timer := time.AfterFunc(limit, cancel)
+	defer timer.Stop()
+	for k, err := range e.keeper.Kept(ctx) {
 		if err != nil {
 			return err
 		}
+		timer.Reset(limit)
 		if !seen[k.Account] {
 			seen[k.Account] = true
 			e.restoreOne(k)
@@ -778,23 +831,39 @@ func (e *Engine) restoreOne(k Kept) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	en := s.accounts.Get(k.Account)
-	if en != nil && en.Loaded() {
-		e.restoring.failed.Add(1)
-		return // the Engine may already have made Decisions without the snapshot
-	}
-	e.restoring.restored.Add(1)
 	if en == nil {
 		en = s.addAccount(e, k.Account)
 	}
-	a.sessions = en.sessions // the sessions that were opened since New was called
-	en.Account = *a
+	e.restoring.restored.Add(1)
 	en.stored.exists = true
-	en.restored = true
+	if en.Loaded() { // the Engine may already have made Decisions
+		en.adopt(a, now, &eff)
+	} else {
+		a.sessions = en.sessions // the sessions that were opened since New was called
+		en.Account = *a
+		en.restored = true
+	}
 	e.affected(en, now, &eff)
-	if en.hasUnsent() {
+	if en.restored && en.hasUnsent() {
 		e.startRead(s, en)
 	}
 	s.reschedule(e, en, now)
+}
+
+// adopt takes over the pending notifications of old, which is an earlier state
+// of the same account.
+func (a *Account) adopt(old *Account, now time.Time, eff *Effects) {
+	old.Interrupted(now, eff)
+	for _, o := range old.regs {
+		r := a.find(o.Key)
+		if r == nil {
+			o.drop(o.pace.takeAll(), ReasonRemoved, "", eff)
+		} else if len(o.pace.waiting) > 0 {
+			r.unread += o.unread
+			r.pace.waiting = mergeBatches(o.pace.waiting, r.pace.waiting, a.policy)
+			r.pace.schedule(toInstant(now), 0)
+		}
+	}
 }
 
 // This part makes sure that only one Engine of a process uses a Keeper.

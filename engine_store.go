@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -45,7 +44,7 @@ type storeQueue struct {
 	// It is nil if no read is in progress.
 	readDone  chan struct{}
 	readSlot  *line.Task // the place of that read in Engine.reads
-	nextRead  time.Time  // when to read the registrations again, or zero
+	nextRead  time.Time  // when to repeat a failed read, or zero
 	readFails int        // consecutive failed reads
 
 	deferred   []*deferredEvent // events that wait for the registrations, oldest first
@@ -66,7 +65,7 @@ type storeQueue struct {
 type storeCall struct {
 	hook    *hostcall.Func
 	account string // set by nextStoreCall
-	// ctx ends when the caller no longer needs the call. It can be nil.
+	// ctx ends when nobody needs the call any more.
 	ctx context.Context
 	run func(ctx context.Context) error
 	// apply applies the result of run to the account. The shard's mu is held.
@@ -76,43 +75,48 @@ type storeCall struct {
 // storeStats summarises the calls for all accounts.
 type storeStats struct {
 	activeQueues atomic.Int32 // running goroutines of runStoreQueue
-	lateQueues   atomic.Int32 // those whose call has exceeded its time limit
-	unavailable  atomic.Bool  // the last call failed or took too long
-	answeredAt   atomic.Int64 // when a call last succeeded, as an instant
-	// readsFail is set when a read has failed, or any call has exceeded its
-	// time limit. It is reset by a successful read.
-	readsFail atomic.Bool
-	probed    atomic.Int64 // the time of the last read of probeStore, as an instant
+	probed       atomic.Int64 // the time of the last read of probeStore, as an instant
+	// awaitedSince is when Handle began to wait for a read, as an instant. It
+	// is zero if the Store has answered any call since.
+	awaitedSince atomic.Int64
 
-	failingSince atomic.Int64 // when the first failed call began, as an instant, or zero
-	failures     atomic.Int64 // failed calls since the last success
-	lastFailed   atomic.Value // the name of the method that failed last
+	// failingSince says whether the Store is failing. It is the beginning of
+	// the first call that has failed or exceeded its time limit, as an instant.
+	// It is zero if a call has succeeded since.
+	failingSince atomic.Int64
+	// These fields describe the failure for Engine.Store.
+	failures   atomic.Int64
+	lastFailed atomic.Value // the name of a method
 }
 
-// record records the result of a call that returned at the given time and took
-// the given duration.
-func (st *storeStats) record(method string, at time.Time, took time.Duration, err error) {
+// isFailing reports whether the latest call has failed or taken too long.
+func (st *storeStats) isFailing() bool { return st.failingSince.Load() != 0 }
+
+// fail records that a call has failed or exceeded its time limit.
+func (st *storeStats) fail(method string, began time.Time) {
+	st.lastFailed.Store(method)
+	st.failingSince.CompareAndSwap(0, int64(toInstant(began)))
+}
+
+// record records the result of a call.
+func (st *storeStats) record(method string, began time.Time, err error) {
 	switch {
 	case errors.Is(err, context.Canceled): // the caller no longer needed the call
 	case err == nil || errors.Is(err, ErrNotRegistered):
-		st.answeredAt.Store(int64(toInstant(at)))
-		st.unavailable.Store(false)
+		st.awaitedSince.Store(0)
 		st.failingSince.Store(0)
 		st.failures.Store(0)
 	default:
-		st.failingSince.CompareAndSwap(0, int64(toInstant(at.Add(-took))))
 		st.failures.Add(1)
-		st.lastFailed.Store(method)
+		st.fail(method, began)
 	}
 }
 
-// noteWaitInVain is called if a read has not ended in the time for which its
-// caller waits. The wait began at the given time. If the Store has answered
-// other calls since then, it is only busy.
-func (st *storeStats) noteWaitInVain(since time.Time) {
-	if instant(st.answeredAt.Load()) <= toInstant(since) {
-		st.unavailable.Store(true)
-	}
+// isStoreAway reports whether a read is unlikely to end soon, because the Store
+// is failing or has answered nothing for Config.HookTimeout.
+func (e *Engine) isStoreAway() bool {
+	since := instant(e.storeStats.awaitedSince.Load())
+	return e.storeStats.isFailing() || since != 0 && e.now().Sub(since.time()) >= e.cfg.HookTimeout
 }
 
 // storeSlots limits the reads of registrations, and also the rounds of writes.
@@ -122,9 +126,16 @@ func (st *storeStats) noteWaitInVain(since time.Time) {
 // calls together.
 const storeSlots = 64
 
-// maxLateQueues limits storeStats.lateQueues, and so the goroutines that hang
-// in the Store. At the limit, no further reads or changes begin.
-const maxLateQueues = 4096
+// maxHangingStoreCalls limits the goroutines that hang in the Store. At the
+// limit, no further changes begin, and reads no longer free their slots.
+const maxHangingStoreCalls = 4096
+
+// hasTooManyHanging reports whether maxHangingStoreCalls is reached.
+func (e *Engine) hasTooManyHanging() bool {
+	h := &e.hooks
+	changes := h.enable.Hanging() + h.remove.Hanging() + h.update.Hanging() + h.keep.Hanging()
+	return h.list.Hanging()+changes >= maxHangingStoreCalls
+}
 
 // getStoreQueue returns the account's storeQueue, and creates it if necessary.
 func (en *entry) getStoreQueue() *storeQueue {
@@ -228,36 +239,24 @@ func (e *Engine) makeStoreCall(s *shard, en *entry, c *storeCall) {
 			}()
 		}
 	}()
-	err := e.runStoreCall(s, en, c)
+	err := e.runStoreCall(s, en, c, began)
 	exited = false
 	e.applyStoreCall(s, en, c, began, err)
 }
 
 // runStoreCall calls c.run, unless the call is no longer necessary.
-func (e *Engine) runStoreCall(s *shard, en *entry, c *storeCall) error {
-	if e.closed.Load() {
-		return ErrClosed
-	}
-	ctx := e.ctx
-	if c.ctx != nil {
-		if err := c.ctx.Err(); err != nil { // the caller no longer needs the call
-			return err
-		}
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithCancel(ctx)
-		defer cancel()
-		defer context.AfterFunc(c.ctx, cancel)()
+func (e *Engine) runStoreCall(s *shard, en *entry, c *storeCall, began time.Time) error {
+	if err := c.ctx.Err(); err != nil {
+		return err
 	}
 	overran := func() {
-		e.storeStats.unavailable.Store(true)
-		e.storeStats.readsFail.Store(true)
-		e.storeStats.lateQueues.Add(1)
+		e.storeStats.fail(c.hook.Name, began)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		en.storeQueue.late = true
 	}
-	err := c.hook.Run(ctx, c.account, e.cfg.StoreTimeout, c.run, overran)
-	if err != nil && c.ctx != nil && c.ctx.Err() != nil {
+	err := c.hook.Run(c.ctx, c.account, e.cfg.StoreTimeout, c.run, overran)
+	if err != nil && c.ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", c.ctx.Err(), err)
 	}
 	return err
@@ -268,30 +267,12 @@ func (e *Engine) applyStoreCall(s *shard, en *entry, c *storeCall, began time.Ti
 	now := e.now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if en.storeQueue.late {
-		en.storeQueue.late = false
-		e.storeStats.lateQueues.Add(-1)
-	}
-	if err == nil || !e.closed.Load() { // otherwise Close has ended the call, not the Store
-		e.reportStored(en.name, c.hook.Name, now, now.Sub(began), err)
+	en.storeQueue.late = false
+	if endedByClose := err != nil && e.closing.Load() && c.ctx.Err() != nil; !endedByClose {
+		e.storeStats.record(c.hook.Name, began, err)
+		e.reportStored(en.name, now, c.hook.Name, now.Sub(began), err)
 	}
 	c.apply(err)
-}
-
-// reportStored records and reports the result of a call of the Store. The
-// shard's mu must be held.
-func (e *Engine) reportStored(account, method string, at time.Time, took time.Duration, err error) {
-	e.storeStats.record(method, at, took, err)
-	for _, o := range e.observers {
-		if o.Stored != nil {
-			post(o.queue, account, func() { o.Stored(account, at, method, took, err) })
-		}
-	}
-	const message = "push: store failed"
-	if err != nil && e.cfg.Logger != nil && e.warnings.Admit(message, err) {
-		e.record(account, slog.LevelWarn, message, slog.String("account", account),
-			slog.String("call", method), slog.Duration("took", took), slog.Any("error", err))
-	}
 }
 
 // retryIn returns how long to wait before the next try, after n failed ones.
@@ -322,20 +303,41 @@ func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
 		return l.readDone
 	}
 	l.readDone = make(chan struct{})
+	en.holdUntil = toInstant(e.now().Add(maxHold))
 	finished := func(error) {
 		close(l.readDone)
 		l.readDone = nil
+		e.endHold(en, e.now())
 	}
-	l.readSlot = e.waitInLine(&e.reads, s, en, l.phoneCalls > 0, func(slot *line.Task) {
-		e.queueRead(s, en, slot, finished)
+	in := &e.reads
+	if en.Loaded() {
+		in = &e.rereads
+	}
+	l.readSlot = e.waitInLine(in, s, en, l.phoneCalls > 0, func(slot *line.Task) {
+		isNeeded := !en.Loaded() || en.isOutdated() || len(l.deferred) > 0 || en.hasUnsent()
+		if isNeeded {
+			e.queueRead(s, en, slot, finished)
+			return
+		}
+		slot.Done()
+		finished(nil)
+		en.releaseStoreQueue()
+		s.reschedule(e, en, e.now())
 	})
 	return l.readDone
 }
 
-// hasRoomForRead reports whether the Store has time for a read that no event
-// needs.
-func (e *Engine) hasRoomForRead() bool {
-	return !e.storeStats.unavailable.Load() && e.reads.Waiting() < 3*storeSlots
+// awaitRead starts a read as startRead does, and waits for it until ctx ends,
+// but not longer than limit. s.mu must be held, and is released meanwhile.
+func (e *Engine) awaitRead(ctx context.Context, s *shard, en *entry, limit time.Duration) {
+	done := e.startRead(s, en)
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	case <-time.After(limit):
+	}
 }
 
 // isReading reports whether a read of startRead is in progress. l can be nil.
@@ -346,74 +348,124 @@ func (l *storeQueue) isReading() bool { return l != nil && l.readDone != nil }
 // s.mu held. The slot can be nil. s.mu must be held.
 func (e *Engine) queueRead(s *shard, en *entry, slot *line.Task, finished func(err error)) {
 	var rs []Registration
+	var began time.Time
 	name := en.name
 	call := &storeCall{
 		hook: &e.hooks.list,
+		ctx:  e.storeCtx,
 		run: func(ctx context.Context) (err error) {
 			<-e.restoring.readsAllowedChan
+			began = e.now()
 			rs, err = e.cfg.Store.List(ctx, name)
 			return err
 		},
 		apply: func(err error) {
 			defer finished(err)
 			slot.Done() // the hooks for the deferred events can be slow
-			e.storeStats.readsFail.Store(err != nil)
 			if err != nil {
-				e.scheduleReread(en)
-				e.storeStats.unavailable.Store(true)
-				for _, p := range en.storeQueue.deferred {
-					p.endWait()
-				}
+				e.readFailed(en)
 				return
 			}
 			e.loadRegistrations(s, en, rs)
+			en.readAt = toSeconds(began) // the answer can be late
 			e.decideDeferred(s, en)
 		},
+	}
+	if en.Loaded() && len(en.getStoreQueue().deferred) == 0 {
+		call.ctx = e.rereadCtx
 	}
 	e.queueStoreCall(s, en, func() *storeCall { return call })
 }
 
+// readFailed schedules the next read, but only if events or restored
+// notifications cannot go on without it. The shard's mu must be held.
+func (e *Engine) readFailed(en *entry) {
+	l := en.storeQueue
+	for _, p := range l.deferred {
+		p.endWait()
+	}
+	isNeeded := len(l.deferred) > 0 || en.restored && en.hasUnsent()
+	if isNeeded && l.nextRead.IsZero() {
+		l.readFails++
+		l.nextRead = e.now().Add(retryIn(l.readFails))
+	}
+}
+
+// Registrations can be deleted in the database without notice. So the Engine
+// reads old ones again before it publishes. The notification is held meanwhile:
+// it is due, but not yet in the queue of its push service.
+
 const (
-	// rereadAfter is the age at which registrations are read again before a
-	// publish. They may have been deleted in the database without notice.
+	// rereadAfter is the age at which registrations are read again.
 	rereadAfter = 3 * time.Minute
-	// rereadForCall is how long a phone call waits for that.
-	rereadForCall = 500 * time.Millisecond
+	// maxHold is how long a notification waits for that read. A phone call
+	// waits half as long.
+	maxHold = time.Second
 )
 
-// rereadIfOld reads the registrations of an account again if they are old. It
-// waits for that for up to Config.HookTimeout, unless the Store is failing or a
-// phone call waits for ctx. s.mu must be held, and is released meanwhile.
-func (e *Engine) rereadIfOld(ctx context.Context, s *shard, en *entry) {
-	now := e.now()
-	if e.hasOwnStore || e.closing.Load() || now.Sub(fromSeconds(en.readAt)) < rereadAfter {
-		return
+// holdForRead is called when a notification is due. It reports whether the
+// notification has to wait for endHold. s.mu must be held.
+func (e *Engine) holdForRead(s *shard, en *entry, isCall bool, now time.Time) bool {
+	if now.Sub(fromSeconds(en.readAt)) < rereadAfter || e.reread(s, en, isCall, now) <= 0 {
+		return false
 	}
-	l := en.getStoreQueue()
-	if !l.nextRead.IsZero() { // the last read has failed
-		return
+	en.held = true
+	return true
+}
+
+// holdAgain is called when a notification has got its slot. If it has waited so
+// long that the registrations are old again, holdAgain holds it and returns
+// true. s.mu must be held.
+func (e *Engine) holdAgain(s *shard, en *entry, k Key, now time.Time) bool {
+	tried := max(toInstant(fromSeconds(en.readAt)), en.holdUntil)
+	r := en.find(k)
+	if r == nil || r.pace.state != paceQueued || now.Sub(tried.time()) < rereadAfter+time.Minute {
+		return false
 	}
-	done := e.startRead(s, en)
-	if l.late || e.storeStats.unavailable.Load() {
-		return
+	en.hadTurn = e.holdForRead(s, en, r.pace.hasCall(), now)
+	return en.hadTurn
+}
+
+// reread starts a read of registrations that are in memory, unless the last one
+// has only just failed. It returns how long to wait for the read. s.mu must be
+// held.
+func (e *Engine) reread(s *shard, en *entry, isCall bool, now time.Time) time.Duration {
+	hasJustFailed := !en.storeQueue.isReading() && now.Sub(en.holdUntil.time()) < maxHold
+	if e.hasOwnStore || e.closing.Load() || hasJustFailed {
+		return 0
 	}
-	slot := l.readSlot
-	en.inHooks++
-	s.mu.Unlock()
-	select {
-	case <-done:
-	case <-ctx.Done():
-	case <-time.After(e.cfg.HookTimeout):
-		e.storeStats.noteWaitInVain(now)
-	case <-line.WorkOf(ctx).CallWaits().C():
-		slot.Hurry()
-		select {
-		case <-done:
-		case <-time.After(rereadForCall):
+	e.startRead(s, en)
+	if isCall {
+		en.storeQueue.readSlot.Hurry()
+		en.holdUntil = min(en.holdUntil, toInstant(now.Add(maxHold/2)))
+	}
+	return en.holdUntil.time().Sub(now)
+}
+
+// endHold passes the held notifications to the Dispatcher. The shard's mu must
+// be held.
+func (e *Engine) endHold(en *entry, now time.Time) {
+	en.holdUntil = min(en.holdUntil, toInstant(now))
+	for _, r := range en.regs {
+		if en.held && r.pace.state == paceQueued {
+			e.dispatcher.update(&en.Account, r.Key, now, en.hadTurn)
 		}
 	}
-	s.mu.Lock()
-	en.inHooks--
+	en.held = false
+	en.hadTurn = false
+}
+
+// isOutdated reports whether the registrations in memory may differ from those
+// in the Store, because a request to enable push or a Refresh has failed. The
+// next event that needs them calls readOutdated.
+func (en *entry) isOutdated() bool { return en.Loaded() && en.readAt == 0 }
+
+// readOutdated reads the registrations before a Decision. It waits no longer
+// than a held notification does. s.mu must be held, and is released meanwhile.
+func (e *Engine) readOutdated(ctx context.Context, s *shard, en *entry, isCall bool) {
+	if limit := e.reread(s, en, isCall, e.now()); limit > 0 {
+		e.awaitRead(ctx, s, en, limit)
+	}
 }
 
 // loadRegistrations passes registrations from the Store to the account, and
@@ -452,7 +504,7 @@ func (l *storeQueue) withUnwritten(rs []Registration) []Registration {
 	}
 	rs = slices.Clone(rs)
 	for _, rm := range l.removals {
-		rs = slices.DeleteFunc(rs, func(r Registration) bool { return rm.names(r.Key) })
+		rs = slices.DeleteFunc(rs, func(r Registration) bool { return rm.selects(&r) })
 	}
 	for i := range rs {
 		for _, up := range l.unwritten {
@@ -510,6 +562,9 @@ func (e *Engine) Refresh(ctx context.Context, account string) error {
 	done := make(chan struct{})
 	e.queueRead(s, en, nil, func(err error) {
 		failed = err
+		if err != nil {
+			en.readAt = 0
+		}
 		close(done)
 	})
 	s.mu.Unlock()
@@ -527,17 +582,6 @@ func (e *Engine) Refresh(ctx context.Context, account string) error {
 		return fmt.Errorf("%w: %w", ErrStore, failed)
 	}
 	return nil
-}
-
-// scheduleReread schedules another read of the registrations. It is called
-// after an error, because the registrations in memory may then be outdated. The
-// shard's mu must be held.
-func (e *Engine) scheduleReread(en *entry) {
-	l := en.getStoreQueue()
-	if l.nextRead.IsZero() {
-		l.readFails++
-		l.nextRead = e.now().Add(retryIn(l.readFails))
-	}
 }
 
 // RefreshAll calls Refresh for all accounts in memory. Use it if another node
@@ -779,17 +823,20 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	}
 	// Do not wait for the Decision if only earlier events need the
 	// registrations, or if the Store probably does not return them soon.
-	deciding := l.deciding
-	mayAnswerSoon := deciding || l.isReading() && !e.storeStats.unavailable.Load()
+	now := e.now()
+	mayAnswerSoon := l.deciding || l.isReading() && !e.isStoreAway()
 	if n&needsRegistrations == 0 || !mayAnswerSoon {
 		p.endWait()
+	} else if !l.deciding {
+		e.storeStats.awaitedSince.CompareAndSwap(0, int64(toInstant(now)))
 	}
-	now := e.now()
+	limit := e.cfg.HookTimeout
+	if line.WorkOf(ctx) != nil && !l.deciding { // other accounts need the caller's worker
+		limit = min(limit, maxHold)
+	}
 	s.reschedule(e, en, now)
 	s.mu.Unlock()
-	if p.await(ctx, s, e.cfg.HookTimeout, 0) == hostcall.ErrOverrun && !deciding {
-		e.storeStats.noteWaitInVain(now)
-	}
+	_ = p.await(ctx, s, limit, 0)
 	if p.answered {
 		e.waitForReports(context.WithoutCancel(ctx), d.Account)
 	}
@@ -803,20 +850,20 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 var errTooManyDeferred = fmt.Errorf("%w: too many events wait for registrations to be read",
 	ErrStore)
 
-// isFull reports whether the Store fails, and the deferred events have reached
-// the given multiple of their limits. The shard's mu must be held.
+// isFull reports whether the deferred events have reached the given multiple of
+// their limits. An account's own limit applies only if its own reads fail. The
+// shard's mu must be held.
 func (e *Engine) isFull(en *entry, times int) bool {
 	l := en.storeQueue
-	if !e.readsFail(l) || l.deciding {
+	fails := l.readFails > 0 || l.late
+	switch {
+	case l.deciding:
 		return false
+	case fails && l.weight/times >= maxDeferred:
+		return true
 	}
 	all := e.deferredWeight.Load()
-	return l.weight/times >= maxDeferred || all/int64(times) >= int64(e.cfg.MaxDeferred)
-}
-
-// readsFail reports whether reads fail for an account, or for all of them.
-func (e *Engine) readsFail(l *storeQueue) bool {
-	return l.readFails > 0 || l.late || e.storeStats.readsFail.Load()
+	return (fails || e.storeStats.isFailing()) && all/int64(times) >= int64(e.cfg.MaxDeferred)
 }
 
 // probeStore is called for a refused event. It reads the registrations of the

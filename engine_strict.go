@@ -338,7 +338,8 @@ func (s *strictChecker) check(ev Event, d *Decision) mistakes {
 
 	c.checkAccount()
 	c.checkReplies()
-	stanzas := c.checkFields()
+	c.checkFields()
+	stanzas := stanzasOf(ev)
 	c.checkReason(d.Reason)
 	if c.session != nil {
 		c.session.update(ev, d.Reason, len(stanzas) > 0)
@@ -378,9 +379,8 @@ func (c *eventCheck) checkReplies() {
 	s.unanswered = 0
 }
 
-// checkFields makes the checks that depend on the type of the event. It returns
-// the event's stanzas.
-func (c *eventCheck) checkFields() []Stanza {
+// checkFields makes the checks that depend on the type of the event.
+func (c *eventCheck) checkFields() {
 	switch ev := c.ev.(type) {
 	case SessionOpen:
 		c.checkOpen(ev)
@@ -390,30 +390,19 @@ func (c *eventCheck) checkFields() []Stanza {
 		c.account.open(c.subject.ID, restored)
 	case SessionClose:
 		c.checkClose()
-	case AckDelayed:
-		return ev.Stanzas
 	case HibernationStart:
 		if c.session != nil && c.session.hibernated {
 			c.report("hibernation", "session %q hibernates already; "+
 				"raise HibernationEnd when the client resumes it, HibernationStart once for "+
 				"each lost connection, and StanzaQueued for later stanzas", cutID(c.subject.ID))
 		}
-		return ev.Stanzas
 	case StanzaQueued:
 		if c.session != nil && !c.session.hibernated {
 			c.report("hibernation", "session %q does not hibernate; raise HibernationStart "+
 				"when the connection is lost, and StanzaQueued after that", cutID(c.subject.ID))
 		}
-		return []Stanza{ev.Stanza}
-	case ArchiveAdded:
-		return []Stanza{ev.Stanza}
-	case Offline:
-		return []Stanza{ev.Stanza}
 	case RoomMessage:
 		c.checkJoined(ev.Joined)
-		return []Stanza{ev.Stanza}
-	case Groupchat:
-		return []Stanza{ev.Stanza}
 	case Displayed:
 		c.checkJID("its chat", ev.Chat)
 	case PushEnable:
@@ -422,7 +411,6 @@ func (c *eventCheck) checkFields() []Stanza {
 		delete(c.checker.accounts, c.jid)
 	default:
 	}
-	return nil
 }
 
 func (c *eventCheck) checkOpen(ev SessionOpen) {

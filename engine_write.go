@@ -23,6 +23,7 @@ func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, e
 	d *Decision) error {
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel() // if the call of Store.Enable has not started by then, it is not made
+	defer context.AfterFunc(e.storeCtx, cancel)()
 	// Use a copy of ev, so that ev does not escape to the heap.
 	p := &deferredEvent{ev: copyEvent(ev, unedited), decision: d, done: make(chan struct{})}
 	enable, isEnable := p.ev.(PushEnable)
@@ -37,6 +38,9 @@ func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, e
 	err := p.await(ctx, s, limit+hostcall.Grace, min(hostcall.Grace, limit))
 	if !p.answered {
 		d.Reason = ReasonStore
+		if isEnable {
+			e.reportStored(d.Account, e.now(), e.hooks.enable.Name, 0, err)
+		}
 		return fmt.Errorf("%w: %w; the change may still be made", ErrStore, err)
 	}
 	e.waitForReports(context.WithoutCancel(ctx), d.Account)
@@ -85,8 +89,12 @@ var (
 // queueEnable queues the calls for a request to enable push. The Engine makes
 // the Decision when the Store has confirmed the change. s.mu must be held.
 func (e *Engine) queueEnable(ctx context.Context, s *shard, en *entry, p *deferredEvent) {
-	if e.storeStats.lateQueues.Load() >= maxLateQueues {
-		p.fail(en, errTooManyChanges)
+	refuse := func(err error) {
+		e.reportStored(en.name, e.now(), e.hooks.enable.Name, 0, err)
+		p.fail(en, err)
+	}
+	if e.hasTooManyHanging() {
+		refuse(errTooManyChanges)
 		return
 	}
 	l := en.getStoreQueue()
@@ -102,7 +110,7 @@ func (e *Engine) queueEnable(ctx context.Context, s *shard, en *entry, p *deferr
 	}
 	e.queueStoreCall(s, en, func() *storeCall {
 		if slices.ContainsFunc(l.removals, conflicts) {
-			p.fail(en, errNotRemoved)
+			refuse(errNotRemoved)
 			return nil
 		}
 		return call
@@ -137,7 +145,7 @@ func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEn
 		apply: func(err error) {
 			s.registrationChanges.Add(1)
 			if err != nil {
-				e.scheduleReread(en) // the change may have been made
+				en.readAt = 0 // the change may have been made
 				p.fail(en, err)
 				return
 			}
@@ -232,11 +240,19 @@ type removal struct {
 	reason   Reason
 	decision Decision
 	failed   bool // the rounds of writes have to repeat it
+	// at is when the removal was requested. A repeated removal spares the
+	// registrations that another process has enabled since.
+	at time.Time
 }
 
 // newRemoval returns the removal for a request. The shard's mu must be held.
-func (en *entry) newRemoval(p *deferredEvent) *removal {
-	rm := &removal{request: p}
+func (en *entry) newRemoval(p *deferredEvent, now time.Time) *removal {
+	rm := &removal{request: p, at: now}
+	for _, r := range en.regs {
+		if r.Enabled.After(rm.at) { // the clock was set back
+			rm.at = r.Enabled
+		}
+	}
 	switch ev := p.ev.(type) {
 	case PushDisable:
 		rm.reason = ReasonDisabledByUser
@@ -262,12 +278,12 @@ func hasFailed(rm *removal) bool { return rm.failed }
 // remove them from the Store. s.mu must be held.
 func (e *Engine) queueRemoval(s *shard, en *entry, p *deferredEvent) {
 	l := en.getStoreQueue()
-	rm := en.newRemoval(p)
+	rm := en.newRemoval(p, e.now())
 	isFull := len(l.removals) >= maxDeferred || e.removalCount.Load() >= int64(e.cfg.MaxDeferred)
 	// Each removal of a registration in memory makes room for itself.
 	isKnown := slices.ContainsFunc(en.regs, func(r *registration) bool { return rm.names(r.Key) })
 	mayRefuse := rm.reason != ReasonAccount && !isKnown
-	if isFull && mayRefuse && (e.readsFail(l) || e.storeStats.failures.Load() > 0) {
+	if isFull && mayRefuse && e.storeStats.isFailing() {
 		p.fail(en, errTooManyChanges)
 		en.releaseStoreQueue()
 		return
@@ -275,7 +291,7 @@ func (e *Engine) queueRemoval(s *shard, en *entry, p *deferredEvent) {
 	e.decideInBackground(s, en, p.ev, new(Facts), &rm.decision)
 	l.removals = append(l.removals, rm)
 	e.removalCount.Add(1)
-	if e.storeStats.lateQueues.Load() >= maxLateQueues {
+	if e.hasTooManyHanging() {
 		e.applyRemoval(s, en, rm, nil, errTooManyChanges)
 		return
 	}
@@ -307,6 +323,15 @@ func (rm *removal) names(k Key) bool {
 	return !rm.isEmpty() && rm.key.Names(k) || slices.Contains(rm.duplicates, k)
 }
 
+// spares reports whether r is newer than a repeated removal. A time that is far
+// in the future comes from a wrong clock, and proves nothing.
+func (rm *removal) spares(r Registration) bool {
+	return rm.failed && r.Enabled.After(rm.at) && time.Until(r.Enabled) < time.Minute
+}
+
+// selects reports whether the removal applies to r.
+func (rm *removal) selects(r *Registration) bool { return rm.names(r.Key) && !rm.spares(*r) }
+
 // isEmpty reports whether the removal is for a device whose registration has
 // not been found.
 func (rm *removal) isEmpty() bool { return rm.key.Service == "" && rm.reason != ReasonAccount }
@@ -327,17 +352,36 @@ func (e *Engine) removeCall(s *shard, en *entry, rm *removal) *storeCall {
 	name := en.name
 	return &storeCall{
 		hook: &e.hooks.remove,
-		run: func(ctx context.Context) (err error) {
-			for _, k := range rm.duplicates {
-				if _, err := e.cfg.Store.Remove(ctx, name, k); err != nil {
-					return err
-				}
+		ctx:  e.storeCtx,
+		run: func(ctx context.Context) error {
+			keys, err := rm.keys(ctx, e.cfg.Store, name)
+			for i := 0; i < len(keys) && err == nil; i++ {
+				var more []Key
+				more, err = e.cfg.Store.Remove(ctx, name, keys[i])
+				removed = append(removed, more...)
 			}
-			removed, err = e.cfg.Store.Remove(ctx, name, rm.key)
 			return err
 		},
 		apply: func(err error) { e.applyRemoval(s, en, rm, removed, err) },
 	}
+}
+
+// keys returns the arguments for Store.Remove. If the removal is repeated, keys
+// first asks the Store whether there are registrations to spare.
+func (rm *removal) keys(ctx context.Context, store Store, account string) (keys []Key, err error) {
+	var rs []Registration
+	if rm.failed {
+		rs, err = store.List(ctx, account)
+	}
+	if !slices.ContainsFunc(rs, rm.spares) {
+		return append(slices.Clone(rm.duplicates), rm.key), err
+	}
+	for _, r := range rs {
+		if rm.selects(&r) {
+			keys = append(keys, Key{Service: r.Service, Node: cmp.Or(r.Node, noNode)})
+		}
+	}
+	return keys, err
 }
 
 // applyRemoval applies the results of Store.Remove. s.mu must be held.
@@ -345,8 +389,18 @@ func (e *Engine) applyRemoval(s *shard, en *entry, rm *removal, removed []Key, e
 	s.registrationChanges.Add(1)
 	e.removeRest(en, rm, removed)
 	l := en.storeQueue
-	isRepeated := func(o *removal) bool { return o != rm && o.failed && o.key == rm.key }
-	rm.failed = err != nil && !slices.ContainsFunc(l.removals, isRepeated)
+	if rm.failed && err == nil {
+		en.readAt = 0 // it may have spared a registration
+	}
+	rm.failed = err != nil
+	for _, o := range l.removals {
+		if rm.failed && o != rm && o.failed && o.key == rm.key { // repeat only one of them
+			rm.failed = false
+			if rm.at.After(o.at) {
+				o.at = rm.at
+			}
+		}
+	}
 	if !rm.failed {
 		i := slices.Index(l.removals, rm)
 		l.removals = slices.Delete(l.removals, i, i+1)
@@ -391,14 +445,13 @@ func (e *Engine) removeRest(en *entry, rm *removal, removed []Key) {
 			en.put(Registration{Account: en.name, Key: k})
 		}
 	}
-	isRemoved := func(k Key) bool { return rm.names(k) || slices.Contains(removed, k) }
 	var rest Effects
 	for _, r := range slices.Clone(en.regs) {
-		if isRemoved(r.Key) {
+		if rm.selects(&r.Registration) || slices.Contains(removed, r.Key) {
 			en.remove(r, rm.reason, &rest)
 		}
 	}
-	e.dropUpdates(en, func(up *healthUpdate) bool { return isRemoved(up.key) })
+	e.dropUpdates(en, func(up *healthUpdate) bool { return en.find(up.key) == nil })
 	e.affected(en, e.now(), &rest)
 	d.Changes = append(d.Changes, rest.Changes...)
 	d.Drops = append(d.Drops, rest.Drops...)
@@ -597,7 +650,7 @@ func (e *Engine) storeLogins(s *shard, en *entry, eff *Effects) {
 		return
 	}
 	readScheduled := en.storeQueue != nil && !en.storeQueue.nextRead.IsZero()
-	if !readScheduled && e.hasRoomForRead() {
+	if !readScheduled && !e.isStoreAway() && e.reads.Waiting() < 3*storeSlots {
 		e.startRead(s, en)
 	}
 }
@@ -632,14 +685,14 @@ func (e *Engine) healthCall(s *shard, en *entry) *storeCall {
 		l.unwritten = mergeUpdates(w.left, l.unwritten)
 		e.unwrittenCount.Add(int64(len(l.unwritten) - before))
 		if w.removed {
+			en.readAt = 0
 			e.startRead(s, en)
 		}
 		if err != nil {
-			e.storeStats.unavailable.Store(true)
 			l.writeFailed = true
 		}
 	}
-	return &storeCall{hook: &e.hooks.update, run: w.run, apply: apply}
+	return &storeCall{hook: &e.hooks.update, ctx: e.storeCtx, run: w.run, apply: apply}
 }
 
 // healthWrite is the state of a call that writes health updates.

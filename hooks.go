@@ -203,7 +203,7 @@ func askHook[T any](ctx context.Context, h *hostCode, f *hostcall.Func, account 
 		}
 	}
 	v, err := hostcall.Ask(ctx, f, account, h.cfg.HookTimeout, ask)
-	if err != nil && h.ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil {
 		name, _, _ := strings.Cut(f.Name, ".")
 		if name == "Vetoer" { // it has two methods
 			name = f.Name
@@ -433,6 +433,21 @@ func (h *hostCode) reportRead(account string, at time.Time, rs []Registration) {
 		if o.Read != nil {
 			post(o.queue, account, func() { o.Read(account, at, rs) })
 		}
+	}
+}
+
+// reportStored reports the result of a call of the Store.
+func (h *hostCode) reportStored(account string, at time.Time, method string, took time.Duration,
+	err error) {
+	for _, o := range h.observers {
+		if o.Stored != nil {
+			post(o.queue, account, func() { o.Stored(account, at, method, took, err) })
+		}
+	}
+	const message = "push: store failed"
+	if err != nil && h.cfg.Logger != nil && h.warnings.Admit(message, err) {
+		h.record(account, slog.LevelWarn, message, slog.String("account", account),
+			slog.String("call", method), slog.Duration("took", took), slog.Any("error", err))
 	}
 }
 

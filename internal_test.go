@@ -56,7 +56,7 @@ func TestSubjectAndNeeds(t *testing.T) {
 	} {
 		for _, ev := range events {
 			var subject SessionID
-			if copyEvent(ev, nil) != nil {
+			if copyEvent(ev, unedited) != nil {
 				subject = ev.Subject()
 			}
 			if got, n := subjectAndNeeds(ev); got != subject || n != want {

@@ -8,16 +8,19 @@
 //
 // # Start
 //
-// Most servers use package pushhost, which raises the events for them. The
-// guide docs/hosts.md begins there. Such a server needs ten names of this
-// package:
+// Most servers use package [github.com/xmpp-push/push/pushhost], which raises
+// the events for them. The guide [Push in your server] begins there. Such a
+// server needs only these names of this package:
 //
-//   - [New] and [Config] create an [Engine]. [Policy] adjusts its rules.
+//   - [Config] has the server's domain, its Publisher and its Store. [New]
+//     starts an [Engine] with it.
 //   - A [Router] sends publishes through the server, and reads the replies. It
-//     is the usual [Publisher]. Packages pushlink and mellium have others.
+//     is the usual [Publisher].
+//   - A [Store] keeps each [Registration] across restarts. Package
+//     [github.com/xmpp-push/push/store/sql] has one.
 //   - [Offer] lists the features to announce to clients.
 //   - [Answer] is the reply to a client that enables push.
-//   - A [Store] keeps each [Registration] across restarts.
+//   - [Policy] holds the operator's settings. The defaults suit most servers.
 //
 // The next two sections are for a server that raises events itself. It calls
 // [Engine.Close] before it stops, so that pending notifications are sent.
@@ -40,8 +43,8 @@
 //   - rooms: [RoomMessage]
 //
 // [ParseStanza] returns the [Stanza] for an event. A stanza must have the same
-// ID in every event. [ArchiveID] returns a suitable ID. The page docs/events.md
-// shows where in a server to raise each event.
+// ID in every event. [ArchiveID] returns a suitable ID. The page
+// [Raising events] shows where in a server to raise each event.
 //
 // # Why a device was notified or not
 //
@@ -52,7 +55,6 @@
 // # Optional abilities
 //
 // Config has fields for further interfaces, which the host can implement.
-// Package sqlstore implements [Store].
 // [UnreadCounter], [SubscriptionCounter], [Contacts], [Chats], [Vetoer],
 // [Resumption] and [Liveness] give the Engine access to the host's data.
 //
@@ -102,6 +104,9 @@
 //   - notification.go, reply.go, publish.go: what a push service receives, and
 //     what its reply means.
 //   - engine.go, dispatcher.go, hooks.go: the clock, locks and goroutines.
+//
+// [Push in your server]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
+// [Raising events]: https://github.com/xmpp-push/push/blob/main/docs/events.md
 package push
 
 import (
@@ -169,10 +174,10 @@ type Config struct {
 	// Store fails. The Store fails if it returns errors, or exceeds
 	// StoreTimeout. While it answers, the Engine refuses no event.
 	//
-	// If this limit is reached, or if 256 events of one account wait, Handle
-	// returns an error that wraps ErrStore. An event counts once more for each
-	// 4 KB of its text and XML. If zero, the default of 65,536 is used, which
-	// is about 256 MB.
+	// If this limit is reached, or if 256 events wait for an account whose own
+	// reads fail, Handle returns an error that wraps ErrStore. An event counts
+	// once more for each 4 KB of its text and XML. If zero, the default of
+	// 65,536 is used, which is about 256 MB.
 	//
 	// Events that open, close, hibernate or resume a session, or change its
 	// presence, are not refused. They can take as much memory again. Beyond
@@ -185,7 +190,8 @@ type Config struct {
 	//
 	// Close also stores which stanzas in the queues of sessions have notified,
 	// so that they do not notify again after a restart. Unless Keep is KeepAll,
-	// it does so for at most 10,000 accounts, and spends at most a second.
+	// it does so for at most 10,000 accounts, and spends at most five
+	// seconds.
 	Keep KeepMode
 
 	// Strict is for development and tests of a host. Handle then returns an
@@ -406,7 +412,9 @@ func (m *KeepMode) UnmarshalText(text []byte) error {
 // stanza.Error of mellium.im/xmpp or a pointer to one, possibly wrapped. A nil
 // pointer of these types counts as nil. Any other error means that there was no
 // reply. If Publish knows why, its error should wrap a [Failure]. Operators see
-// the text of the error. Until Publish returns, it may modify n.
+// the text of the error. If the service has accepted some parts of the
+// notification, Publish should return a [PartialError]. Until Publish returns,
+// it may modify n.
 //
 // Publish should return when ctx is done. ctx is done after
 // Policy.ReplyTimeout. It is done earlier if an incoming call must be announced
@@ -453,7 +461,9 @@ type Resumption interface {
 type UnreadCounter interface {
 	// Unread returns the number of unread messages of an account. The Engine
 	// calls Unread before each publish, possibly from several goroutines. If
-	// Unread returns an error, the Engine uses its own count.
+	// Unread returns an error, the Engine uses its own count. If the publish
+	// then has to wait for two seconds, the Engine calls Unread again, and so
+	// it does with the other hooks for a publish.
 	Unread(ctx context.Context, account string) (int, error)
 }
 
@@ -467,8 +477,8 @@ type SubscriptionCounter interface {
 	PendingSubscriptions(ctx context.Context, account string) (int, error)
 }
 
-// Liveness is an optional hook for clusters. It knows the sessions on other
-// nodes.
+// Liveness is an optional hook that only a cluster needs. It knows the sessions
+// on other nodes.
 type Liveness interface {
 	// Elsewhere returns the registrations of an account that are bound to a
 	// session on another node. The Engine calls it during Handle, possibly from
@@ -543,8 +553,8 @@ type Chats interface {
 //
 // If a call takes longer than Config.HookTimeout, the Engine stops waiting for
 // it. Until the call returns, the Engine omits further calls about that
-// account. It also omits the oldest calls if more than 256 are pending for an
-// account. [Engine.Hooks] counts the omitted calls.
+// account. If more than 65,536 calls are pending, it omits the oldest calls of
+// the busiest accounts. [Engine.Hooks] counts the omitted calls.
 type Observer struct {
 	// Quick promises that the functions never wait for a disk, a network, a
 	// channel or the host, and wait for locks only briefly. If all Observers

@@ -35,7 +35,8 @@ const (
 	MaxFormBytes = enable.MaxFormBytes
 )
 
-// EventHandler handles events. *Engine implements it.
+// EventHandler lets an adapter pass events to an [Engine] or to the node of a
+// cluster.
 type EventHandler interface {
 	Handle(ctx context.Context, ev Event) (Decision, error)
 }
@@ -83,9 +84,10 @@ func ParseRequest(session SessionID, data []byte) (*Request, error) {
 	return readRequest(session, stanzaxml.Parse(data))
 }
 
-// ReadRequest does the same as ParseRequest, but reads the stanza from r, which
-// must be positioned before the stanza's start element. It reads up to the end
-// of the stanza.
+// ReadRequest is only for an adapter that has XML tokens instead of bytes. It
+// does the same as ParseRequest, but reads the stanza from r, which must be
+// positioned before the stanza's start element. It reads up to the end of the
+// stanza.
 func ReadRequest(session SessionID, r xml.TokenReader) (*Request, error) {
 	return readRequest(session, stanzaxml.New(r))
 }
@@ -133,7 +135,8 @@ func readRequest(session SessionID, r *stanzaxml.Reader) (*Request, error) {
 	return q, nil
 }
 
-// IsRequest reports whether an IQ with a payload of this name is a request for
+// IsRequest is only for an adapter that has XML tokens instead of bytes. It
+// reports whether an IQ with a payload of this name is a request for
 // ParseRequest.
 func IsRequest(n xml.Name) bool {
 	return (n.Space == NS || n.Space == NSPush2) && (n.Local == "enable" || n.Local == "disable")

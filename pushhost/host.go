@@ -12,7 +12,8 @@
 //
 // A server with stream management (XEP-0198) adds [Session.Disconnected] and
 // [Session.Resumed]. With Config.Strict, [Host.Close] returns the mistakes that
-// the package has noticed in these calls. docs/hosts.md is the guide.
+// the package has noticed in these calls. The guide is
+// https://github.com/xmpp-push/push/blob/main/docs/hosts.md.
 //
 // # Rooms
 //
@@ -82,8 +83,8 @@ import (
 //   - stanza.go: what an element means to the Engine
 //   - strict.go: what Config.Strict finds
 
-// Engine receives the events of a Host. *push.Engine and the Node of package
-// cluster/jetstream implement it.
+// Engine lets [New] accept a *push.Engine or the Node of package
+// cluster/jetstream. A server does not implement it.
 type Engine interface {
 	push.EventHandler
 	Close(ctx context.Context) error
@@ -350,7 +351,7 @@ func (h *Host) Wait(ctx context.Context, account string) error {
 // Engine, which sends the pending notifications until ctx ends. Call it when
 // the server accepts no more messages, but can still reach push services. A
 // session does not end if its State was called, because it can continue after a
-// restart.
+// restart. If ctx has a deadline, the events get at most half of the time.
 //
 // Close returns the error of the Engine. It also returns an error if the Engine
 // has refused messages or removals during an outage, and still refuses them.
@@ -366,19 +367,26 @@ func (h *Host) Close(ctx context.Context) error {
 	if !h.closed.Swap(true) {
 		h.strict.closing()
 	}
+	raising := ctx // an event that hangs must leave time for the Engine
+	if end, ok := ctx.Deadline(); ok {
+		var stop context.CancelFunc
+		raising, stop = context.WithTimeout(ctx, time.Until(end)/2)
+		defer stop()
+	}
 	all := h.accounts.all()
 	for _, a := range all {
 		a.shutDown()
-		a.finishRepair(ctx)
+		a.finishRepair(raising)
 	}
 	var errs []error
 	for _, a := range all {
-		if err := a.wait(ctx); err != nil {
+		if err := a.wait(raising); err != nil {
 			errs = append(errs, fmt.Errorf("pushhost: closed with pending events: %w", err))
 			break
 		}
 	}
-	if slices.ContainsFunc(all, func(a *accountState) bool { return a.lostRemoval() != nil }) {
+	hasRemoval := func(a *accountState) bool { return a.lostRemoval().event != nil }
+	if slices.ContainsFunc(all, hasRemoval) {
 		errs = append(errs, errors.New("pushhost: closed with removals that have not been made"))
 	}
 	if n := h.lost.Load(); n > 0 {

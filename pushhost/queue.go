@@ -61,6 +61,9 @@ type queue struct {
 	// counting is set when stream management is enabled. Otherwise the entries
 	// are the messages after which the client has sent nothing.
 	counting bool
+	// ackedIsGuess is set from Open without Client.Acked until the next
+	// acknowledgement.
+	ackedIsGuess bool
 	// asked is set from an IQ request until the client sends anything.
 	asked bool
 	// late is set from the deadline until the next acknowledgement.
@@ -266,6 +269,10 @@ func (s *Session) acknowledge(h uint32) {
 		h = s.acked // an older number has arrived late
 	}
 	n := h - s.acked
+	if s.ackedIsGuess && n > s.length() { // so h does not show what the client has received
+		n = 0
+	}
+	s.ackedIsGuess = false
 	s.startCounting()
 	// Some clients repeat their number to keep the connection open.
 	if n > 0 || s.late {

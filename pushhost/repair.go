@@ -17,7 +17,8 @@ import (
 // The failed events are not kept, because an outage can last for long. Instead,
 // the current state of the sessions is reported again. And the latest lost
 // message of each chat is raised as an offline message, which notifies the
-// devices that it has not notified yet. Only removals are repeated as they are.
+// devices that it has not notified yet. Only removals are repeated as they are,
+// and only for a cluster. An Engine of package push repeats them itself.
 
 // losses describes the failed events of an account. It exists from the first
 // failure until everything is repaired. account.mu guards the fields.
@@ -29,9 +30,9 @@ type losses struct {
 	stale bool
 	// unclosed contains the sessions whose SessionClose has failed.
 	unclosed []*Session
-	// removals contains the failed events that remove registrations, oldest
+	// removals contains the steps whose removal a cluster has not made, oldest
 	// first.
-	removals []push.Event
+	removals []step
 	// messages contains important stanzas of failed events, oldest first.
 	messages []*lostMessage
 	// repairAt is the time of the next try.
@@ -82,8 +83,8 @@ func (a *accountState) lose(s *step, err error) {
 	if errors.Is(err, push.ErrClosed) || errors.Is(err, push.ErrEvent) {
 		return
 	}
-	if a.mustRepeat(err) {
-		l.keepRemoval(s.event)
+	if a.host.local == nil {
+		l.keepRemoval(s)
 	}
 	// An Engine of package push refuses no event that changes a session.
 	refused := errors.Is(err, push.ErrStore)
@@ -102,40 +103,36 @@ func (a *accountState) lose(s *step, err error) {
 	}
 }
 
-// mustRepeat reports whether a removal has to be repeated if its result is err.
-// An Engine of package push repeats removals itself, up to Config.MaxDeferred.
-// A removal that it refuses beyond that limit is only logged.
-func (a *accountState) mustRepeat(err error) bool {
-	if a.host.local != nil {
-		return err == errDropped
-	}
-	return err != nil && !errors.Is(err, push.ErrEvent)
-}
-
-// keepRemoval keeps a failed event if it removes registrations.
-func (l *losses) keepRemoval(ev push.Event) {
-	limit := 0
-	switch ev.(type) {
+// keepRemoval keeps a failed step if it removes registrations.
+func (l *losses) keepRemoval(s *step) {
+	limit := maxRemovals
+	switch s.event.(type) {
 	case push.AccountRemoved:
-		l.removals = []push.Event{ev}
+		l.removals = nil
 	case push.PushDisable:
-		limit = maxRemovals
 	case push.AffiliationNone:
 		limit = maxLost
 	default:
+		return
 	}
-	if len(l.removals) < limit && !slices.Contains(l.removals, ev) {
-		l.removals = append(l.removals, ev)
+	l.forgetRemoval(s.event)
+	if len(l.removals) < limit {
+		l.removals = append(l.removals, *s)
 	}
 }
 
-// lostRemoval returns the oldest removal that has to be repeated, or nil. It
-// locks a.mu.
-func (a *accountState) lostRemoval() push.Event {
+// forgetRemoval ends the repetition of a removal.
+func (l *losses) forgetRemoval(ev push.Event) {
+	l.removals = slices.DeleteFunc(l.removals, func(s step) bool { return s.event == ev })
+}
+
+// lostRemoval returns the oldest removal that has to be repeated, or the zero
+// step. It locks a.mu.
+func (a *accountState) lostRemoval() step {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.losses == nil || len(a.losses.removals) == 0 {
-		return nil
+		return step{}
 	}
 	return a.losses.removals[0]
 }
@@ -154,7 +151,7 @@ func (a *accountState) waitsForRemoval(ev push.Event) bool {
 	if a == nil {
 		return false
 	}
-	removal := a.lostRemoval()
+	removal := a.lostRemoval().event
 	_, isAccountRemoved := removal.(push.AccountRemoved)
 	_, isEnable := ev.(push.PushEnable)
 	return isAccountRemoved || isEnable && removal != nil
@@ -163,13 +160,13 @@ func (a *accountState) waitsForRemoval(ev push.Event) bool {
 // repeatRemovals raises the lost removals, until one of them fails. It reports
 // whether none is left. It is called by steps.
 func (a *accountState) repeatRemovals(posted time.Duration) bool {
-	for ev := a.lostRemoval(); ev != nil; ev = a.lostRemoval() {
-		if a.mustRepeat(a.handle(ev, posted)) {
+	for s := a.lostRemoval(); s.event != nil; s = a.lostRemoval() {
+		err := a.handleAgain(s.event, s.posted, posted)
+		if err != nil && !errors.Is(err, push.ErrEvent) {
 			return false
 		}
 		a.mu.Lock()
-		l := a.losses
-		l.removals = slices.DeleteFunc(l.removals, func(o push.Event) bool { return o == ev })
+		a.losses.forgetRemoval(s.event)
 		a.mu.Unlock()
 	}
 	return true

@@ -770,3 +770,22 @@ func TestCloseReportsLostRemoval(t *testing.T) {
 		})
 	}
 }
+
+// An event that waits for a hook must not use up the time of the Engine.
+func TestCloseLeavesTimeForEngine(t *testing.T) {
+	cfg := push.Config{Chats: slowChats(time.Minute), Store: double.NewStore(nil).Full()}
+	inWorld(t, cfg, func(w *world) {
+		s := w.phone("phone")
+		s.Disconnected()
+		w.chat("1", s)
+		ctx, cancel := context.WithTimeout(w.Context(), 4*time.Second)
+		defer cancel()
+		closed := make(chan error)
+		go func() { closed <- w.Close(ctx) }()
+		time.Sleep(2*time.Second + time.Millisecond)
+		_, err := w.engine.Handle(ctx, push.Ping{Account: juliet})
+		require.ErrorIs(w, err, push.ErrClosed)
+		require.ErrorContains(w, <-closed, "pending events")
+		time.Sleep(time.Minute)
+	})
+}

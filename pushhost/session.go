@@ -27,7 +27,8 @@ type Client struct {
 	// The continued session has no connection until Resumed is called.
 	State []byte
 	// Acked is the number h of the client's last acknowledgement (XEP-0198 §4).
-	// It is only used with State.
+	// It is only used with State. If zero, the number in State is used, which
+	// is too low if the client has acknowledged stanzas since.
 	Acked uint32
 	// Queue contains the stanzas that the client has not acknowledged, oldest
 	// first. It is only used with State. If Queue is nil, the server can pass

@@ -1,6 +1,7 @@
 package pushhost
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -21,6 +22,7 @@ type state struct {
 	Moved     bool                `json:"moved,omitempty"`
 	Away      bool                `json:"away,omitempty"`
 	DND       bool                `json:"dnd,omitempty"`
+	Acked     uint32              `json:"acked,omitempty"`
 	Rooms     map[string]occupant `json:"rooms,omitempty"`
 	// IDs contains the IDs that the package has chosen for messages in the
 	// queue, by their numbers.
@@ -86,6 +88,7 @@ func (s *Session) encode(moved bool) []byte {
 		Moved:     moved,
 		Away:      s.away,
 		DND:       s.dnd,
+		Acked:     s.acked,
 		Rooms:     s.rooms,
 		IDs:       s.chosenIDs(),
 	})
@@ -153,9 +156,10 @@ func (s *Session) restoredEvent() push.Event {
 // held.
 func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
 	s.counting = true
-	s.acked = c.Acked
-	s.numbered = c.Acked
-	s.named = c.Acked
+	s.acked = cmp.Or(c.Acked, saved.Acked)
+	s.ackedIsGuess = c.Acked == 0
+	s.numbered = s.acked
+	s.named = s.acked
 	s.disconnected = !saved.Connected
 	s.restored = true
 	for _, room := range slices.Sorted(maps.Keys(saved.Rooms)) {

@@ -580,3 +580,33 @@ func TestRestartWithQueueOfOtherDevice(t *testing.T) {
 		w.want()
 	})
 }
+
+// The server forgets Client.Acked, and the phone resumes without the message.
+func TestRestoreWithoutAcked(t *testing.T) {
+	for _, stateIsOld := range []bool{false, true} {
+		inWorld(t, push.Config{}, func(w *world) {
+			s := w.phone("phone")
+			state := s.State()
+			h := uint32(1)
+			if stateIsOld {
+				h = 20
+			}
+			for i := range h {
+				w.chat(fmt.Sprint(i), s)
+			}
+			s.FromClient(ack(h))
+			queue := []pushhost.Element{w.chat("queued", s)}
+			s.Disconnected()
+			if !stateIsOld {
+				state = s.State()
+			}
+			require.NoError(w, w.Close(w.Context()))
+			w.start()
+			s = w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: queue})
+			w.want("phone")
+			s.Resumed(h)
+			s.Disconnected()
+			w.want("phone")
+		})
+	}
+}

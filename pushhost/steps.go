@@ -162,9 +162,15 @@ func (q *steps) take() step {
 	return s
 }
 
-// drop is like take, but spares the phone calls if there are other steps.
+// drop is like take, but spares the phone calls and the removals that the
+// server has raised, if there are other steps.
 func (q *steps) drop() step {
-	if i := slices.IndexFunc(q.pending, func(s step) bool { return s.rank != rankCall }); i > 0 {
+	mayDrop := func(s step) bool {
+		_, removesAccount := s.event.(push.AccountRemoved)
+		_, removesDevice := s.event.(push.PushDisable)
+		return s.rank != rankCall && !removesAccount && !removesDevice
+	}
+	if i := slices.IndexFunc(q.pending, mayDrop); i > 0 {
 		other := q.pending[i]
 		copy(q.pending[1:], q.pending[:i])
 		q.pending[0] = other
@@ -277,14 +283,20 @@ func (a *accountState) runNext() bool {
 // handle passes an event to the Engine. It is called by steps. The argument
 // posted is the time of the server's call. A mistake of the server is not an
 // error here, because the event was handled, and Host.Misuses has the mistake.
-func (a *accountState) handle(ev push.Event, posted time.Duration) (err error) {
+func (a *accountState) handle(ev push.Event, posted time.Duration) error {
+	return a.handleAgain(ev, posted, posted)
+}
+
+// handleAgain is like handle for an event that the server has first reported at
+// the time first.
+func (a *accountState) handleAgain(ev push.Event, first, posted time.Duration) (err error) {
 	h := a.host
 	q := a.steps // only this goroutine can change a.steps now
-	q.work.Since = h.started.Add(posted)
+	q.work.Since = h.started.Add(first)
 	if h.local != nil { // it limits its waits by itself
 		err = h.local.HandleTo(q.ctx, ev, nil)
 	} else {
-		ctx, cancel := context.WithDeadline(q.ctx, q.work.Since.Add(eventTimeout))
+		ctx, cancel := context.WithDeadline(q.ctx, h.started.Add(posted+eventTimeout))
 		defer cancel()
 		_, err = h.engine.Handle(ctx, ev)
 	}

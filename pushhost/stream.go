@@ -235,6 +235,10 @@ func (s *Session) answer(iq []byte) *push.Answer {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	answer := request.Answer(ctx, h)
+	const refused = "pushhost: a client's request was refused"
+	if request.Refusal != nil && h.failures.Admit(refused, request.Refusal) {
+		h.log.Warn(refused, "account", s.id.Account, "err", request.Refusal)
+	}
 	if answer.Err != nil && !errors.Is(answer.Err, push.ErrMisuse) {
 		h.log.Error("pushhost: a client's request failed",
 			"account", s.id.Account, "err", answer.Err)

@@ -9,10 +9,14 @@
 //   - A publish loses its slot when the service answers a much later one.
 //   - If all slots are stuck, the newest first try is sent nevertheless, once a
 //     second. Its reply shows that the service works.
+//
+// A publish can also be slow before it is sent, because it waits for the host's
+// code. It then lends its slot, and gets the next free one when it is ready.
 package sendqueue
 
 import (
 	"container/list"
+	"slices"
 	"time"
 )
 
@@ -64,6 +68,7 @@ type Publish struct {
 
 	place *list.Element // in its lane, or in Queue.sent; nil if it has lost its slot
 	began time.Time     // when it got its slot
+	lent  bool          // it has lent its slot, and has not got another one
 }
 
 // A Queue contains the notifications that wait for a push service, and the
@@ -72,11 +77,15 @@ type Queue struct {
 	Gate Gate
 	// Slots is the Gate's limit while the service works.
 	Slots int
+	// MaxLent is the number of lent slots beyond which only calls begin.
+	MaxLent int
 
 	lanes   [numLanes]list.List // each oldest first
 	waiting map[Device]*Publish // the elements of lanes
 	sent    list.List           // the publishes with a slot, oldest first
 	used    [numLanes]int       // the number of these publishes, by lane
+	lent    int                 // the number of publishes that have lent their slot
+	ready   []*Publish          // those that need a slot again, oldest first
 
 	// answered is set if the service has ever answered.
 	answered bool
@@ -103,6 +112,13 @@ func (q *Queue) Add(d Device, lane Lane) {
 	q.waiting[d] = p
 }
 
+// Hurry moves a waiting notification to the front of its lane.
+func (q *Queue) Hurry(d Device) {
+	if p := q.waiting[d]; p != nil {
+		q.lanes[p.Lane].MoveToFront(p.place)
+	}
+}
+
 // Remove removes the notification of a device, if one waits.
 func (q *Queue) Remove(d Device) {
 	p := q.waiting[d]
@@ -123,17 +139,19 @@ func (q *Queue) Waiting() int { return len(q.waiting) }
 // pass it to End. If Next returns nil, call it again after Add and End, and at
 // the time retryAt unless that is zero.
 func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
-	if q.lanes[Call].Len() > 0 && q.Gate.AdmitCall() {
-		return q.take(q.lanes[Call].Front(), now), time.Time{}
-	}
-	for lane := Known; lane < numLanes; lane++ {
-		if q.lanes[lane].Len() == 0 || lane == Further && !q.hasRoomForFurther() {
+	for lane := range numLanes {
+		p = q.first(lane)
+		if p == nil || lane == Further && !q.hasRoomForFurther() {
 			continue
 		}
 		var ok bool
-		ok, retryAt = q.Gate.AdmitFairly(now, q.uncounted(lane))
+		if lane == Call {
+			ok = q.Gate.AdmitCall()
+		} else {
+			ok, retryAt = q.Gate.AdmitFairly(now, q.uncounted(lane))
+		}
 		if ok {
-			return q.take(q.lanes[lane].Front(), now), time.Time{}
+			return q.take(p, now), time.Time{}
 		}
 	}
 	p, extraAt := q.takeExtra(now)
@@ -141,6 +159,58 @@ func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
 		retryAt = extraAt
 	}
 	return p, retryAt
+}
+
+// first returns the publish that gets the next slot of a lane, or nil.
+func (q *Queue) first(lane Lane) *Publish {
+	for _, p := range q.ready {
+		if p.Lane == lane {
+			return p
+		}
+	}
+	if q.lanes[lane].Len() == 0 || q.lent > q.MaxLent && lane != Call {
+		return nil
+	}
+	return q.lanes[lane].Front().Value.(*Publish)
+}
+
+// newest returns the publish of a lane that takeExtra prefers, or nil.
+func (q *Queue) newest(lane Lane) *Publish {
+	if p := q.first(lane); p == nil || p.lent {
+		return p
+	}
+	return q.lanes[lane].Back().Value.(*Publish)
+}
+
+// Lend frees the slot of a publish that is not ready to be sent. A publish
+// keeps its slot if it tests a broken service, or if no other could use it.
+func (q *Queue) Lend(p *Publish) {
+	isExtra := p.Lane != Call && q.Gate.InFlight() > q.Slots
+	if p.place != nil && !q.Gate.Broken() && !isExtra {
+		q.release(p)
+		p.lent = true
+		q.lent++
+	}
+}
+
+// SetReady says whether a publish is ready to be sent, and reports whether it
+// has its slot. If a ready publish has none, Next returns it again.
+func (q *Queue) SetReady(p *Publish, isReady bool) (hasSlot bool) {
+	if !p.lent {
+		return true
+	}
+	q.ready = slices.DeleteFunc(q.ready, func(o *Publish) bool { return o == p })
+	if isReady {
+		q.ready = append(q.ready, p)
+	}
+	return false
+}
+
+// endLoan is called when a publish no longer needs its lent slot back.
+func (q *Queue) endLoan(p *Publish) {
+	q.SetReady(p, false)
+	p.lent = false
+	q.lent--
 }
 
 // hasRoomForFurther reports whether the lane Further may take another slot.
@@ -177,14 +247,14 @@ func (q *Queue) uncounted(lane Lane) int {
 // The oldest first try is no use here, because thousands of ignored devices can
 // wait before the first one that works.
 func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
-	newest := q.lanes[Known].Back()
+	newest := q.newest(Known)
 	// If only the lane Further is full, its replies may just be held back.
 	ignoresSome := q.used[Ignored] > 0 || q.lanes[Ignored].Len() > 0
 	if newest == nil && q.answered && (ignoresSome || q.hasRoomForFurther()) {
-		newest = q.lanes[Further].Back()
+		newest = q.newest(Further)
 	}
 	if newest == nil && q.answered {
-		newest = q.lanes[New].Back()
+		newest = q.newest(New)
 	}
 	if newest == nil || q.Gate.InFlight() >= q.Slots+q.Slots/2 {
 		return nil, time.Time{}
@@ -205,10 +275,13 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	return q.take(newest, now), time.Time{}
 }
 
-// take moves a notification from its lane to q.sent.
-func (q *Queue) take(e *list.Element, now time.Time) *Publish {
-	p := e.Value.(*Publish)
-	q.Remove(p.Device)
+// take moves a publish from its lane or from q.ready to q.sent.
+func (q *Queue) take(p *Publish, now time.Time) *Publish {
+	if p.lent {
+		q.endLoan(p)
+	} else {
+		q.Remove(p.Device)
+	}
 	p.began = now
 	p.place = q.sent.PushBack(p)
 	q.used[p.Lane]++
@@ -227,6 +300,9 @@ const (
 // End records the end of a publish. If it returns true, the caller must pass
 // the reply to the Gate, which frees the slot.
 func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
+	if p.lent {
+		q.endLoan(p)
+	}
 	if p.place == nil {
 		return false
 	}

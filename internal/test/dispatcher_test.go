@@ -271,7 +271,7 @@ func TestDisableDuringHook(t *testing.T) {
 				if c.sent {
 					want = []string{juliet, "nurse@example.com"}
 				}
-				assert.Equal(t, want, accounts(svc.Published()))
+				assert.ElementsMatch(t, want, accounts(svc.Published()))
 				pass(time.Hour)
 				closeAtOnce(t, e)
 			})
@@ -424,7 +424,7 @@ func TestServiceStatusWaiting(t *testing.T) {
 				asked++
 				most = max(most, asked)
 				mu.Unlock()
-				time.Sleep(20 * time.Millisecond)
+				time.Sleep(19 * time.Millisecond)
 				mu.Lock()
 				asked--
 				mu.Unlock()

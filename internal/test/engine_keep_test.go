@@ -329,7 +329,7 @@ func kept(t *testing.T) *MemoryStore {
 // the start. Sessions that were opened in the meantime must be known, and an
 // account that already has events must continue.
 func TestKeptIsSlow(t *testing.T) {
-	for late, want := range map[time.Duration]int{time.Second: 2, 40 * time.Second: 1} {
+	for late, want := range map[time.Duration]int{time.Second: 1, 40 * time.Second: 2} {
 		synctest.Test(t, func(t *testing.T) {
 			var svc double.Publisher
 			store := &double.Store{Store: kept(t), Before: double.Slow(late, "Kept")}
@@ -344,8 +344,8 @@ func TestKeptIsSlow(t *testing.T) {
 			pass(late)
 			decided.Wait()
 			pass(time.Minute)
-			require.Len(t, svc.Published(), 1)
-			assert.Equal(t, want, svc.Published()[0].Count)
+			assert.Len(t, svc.Published(), want)
+			assert.Equal(t, 2, svc.Accepted(juliet))
 			handle(t, e, PushEnable{Session: phoneSession, Key: phone},
 				ArchiveAdded{Account: juliet, Stanza: message("m2")})
 			d := handle(t, e,

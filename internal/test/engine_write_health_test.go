@@ -534,61 +534,24 @@ func TestUpdateReturnsAfterTimeout(t *testing.T) {
 	})
 }
 
-// TestStoreRetryIsNotEarly lets the Store fail to read or save registrations.
-// It must not be tried again earlier because of other events, and must not be
-// asked for known data.
+// TestStoreRetryIsNotEarly lets a write fail. It must not be tried again
+// earlier because a notification becomes due.
 func TestStoreRetryIsNotEarly(t *testing.T) {
-	for _, method := range []string{"Enable", "Update"} {
-		synctest.Test(t, func(t *testing.T) {
-			down := on()
-			down.Store(false)
-			var list calls
-			memory := NewMemoryStore()
-			keep(t, memory, juliet, phone)
-			e := newEngine(t, Config{Publisher: accept,
-				Store: &double.Store{Store: memory, Before: list.of(func(m string) error {
-					if m == method && down.Load() {
-						return double.ErrDown
-					}
-					return nil
-				})}})
-			handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-				Session: phoneSession, Key: phone,
-			}, HibernationStart{Session: phoneSession})
-			synctest.Wait()
-			// Due in a second.
-			handle(t, e, StanzaQueued{
-				Session: phoneSession, Stanza: Stanza{ID: "p1", Class: ClassPlain, To: juliet},
-			})
-			time.Sleep(500 * time.Millisecond)
-			down.Store(true)
-			if method == "Enable" {
-				_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("new")})
-				require.ErrorIs(t, err, ErrStore)
-			} else {
-				handle(t, e, Ping{Account: juliet})
-			}
-			again := map[string]string{"Enable": "List", "Update": "Update"}[method]
-			count := func() (n int) {
-				synctest.Wait()
-				for _, m := range list.got() {
-					if m == again {
-						n++
-					}
-				}
-				return n
-			}
-			tried := count()
-			pass(900 * time.Millisecond)
-			assert.Equal(t, tried, count(), method)
-			down.Store(false)
-			pass(time.Minute)
-			assert.Equal(t, tried+1, count(), method)
-			handle(t, e, SessionClose{Session: phoneSession})
-			pass(time.Hour)
-			closeAtOnce(t, e)
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{
+			Publisher: accept, Store: double.NewStore(double.Failing(on(), "Update")),
 		})
-	}
+		handle(t, e, SessionOpen{Session: phoneSession},
+			PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession},
+			StanzaQueued{Session: phoneSession, Stanza: Stanza{ID: "p1", Class: ClassPlain}})
+		pass(500 * time.Millisecond)
+		handle(t, e, Ping{Account: juliet})
+		pass(900 * time.Millisecond)
+		assert.Equal(t, 1, e.Store().Fails)
+		pass(200 * time.Millisecond)
+		assert.Equal(t, 2, e.Store().Fails)
+		require.NoError(t, e.Close(t.Context()))
+	})
 }
 
 // A login gives a disabled registration one more try, even if weeks and

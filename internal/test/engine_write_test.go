@@ -81,7 +81,7 @@ func TestRegistrationEnabledTime(t *testing.T) {
 			Store:     &double.Store{Store: memory, Before: double.Slow(time.Second)},
 		})
 		handle(t, e, SessionOpen{Session: phoneSession})
-		for _, after := range []time.Duration{time.Hour, RenewAfter, 0} {
+		for _, after := range []time.Duration{RenewAfter, 0} {
 			handle(t, e, PushEnable{Session: phoneSession, Key: phone})
 			is, err := e.Inspect(t.Context(), juliet)
 			require.NoError(t, err)

@@ -1,0 +1,210 @@
+package test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
+)
+
+// This file tests that nobody waits for the trouble of another account, and
+// that an account's own trouble delays it only for a short time.
+
+// sleeping gives each account a hibernated phone that has been notified of m1.
+func sleeping(t *testing.T, e *Engine, accounts ...string) {
+	for _, account := range accounts {
+		s := SessionID{Account: account, ID: "s1"}
+		handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+			HibernationStart{Session: s}, StanzaQueued{Session: s, Stanza: message("m1")})
+	}
+	pass(5 * time.Minute)
+}
+
+func TestSlowHookLendsSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		seconds := func() int { return int(time.Since(began).Seconds()) }
+		var inFlight atomic.Int32
+		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
+			assert.LessOrEqual(t, inFlight.Add(1), int32(2))
+			defer inFlight.Add(-1)
+			assert.LessOrEqual(t, seconds()-n.Unread, 2, "the answer of the hook is old")
+			time.Sleep(900 * time.Millisecond)
+			return nil
+		}}
+		e := newEngine(t, Config{
+			Publisher: &svc, Policy: Policy{ServiceInFlight: 2},
+			Unread: unread(func(account string) (int, error) {
+				if account != juliet {
+					time.Sleep(4 * time.Second)
+				}
+				return seconds(), nil
+			}),
+		})
+		slow := users(20)
+		raise(t, e, message("m1"), append(slow, juliet)...)
+		pass(time.Second / 4)
+		assert.Equal(t, []string{juliet}, accounts(svc.Take()))
+		handle(t, e, AccountRemoved{Account: slow[0]})
+		pass(time.Minute)
+		assert.ElementsMatch(t, slow[1:], accounts(svc.Take()))
+		closeAtOnce(t, e)
+	})
+}
+
+func TestReadBeforePublishIsSlow(t *testing.T) {
+	for st, delay := range map[*Stanza]time.Duration{
+		new(message("m2")):  time.Second,
+		new(incoming("m2")): time.Second / 2,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var svc double.Publisher
+			store := double.NewStore(double.Slow(10*time.Second, "List"))
+			e := newEngine(t, Config{Publisher: &svc, Store: store})
+			sleeping(t, e, juliet)
+			svc.Take()
+			remove(t, store, phone)
+			handle(t, e, StanzaQueued{Session: phoneSession, Stanza: *st})
+			pass(delay - time.Millisecond)
+			assert.Empty(t, svc.Take())
+			pass(2 * time.Millisecond)
+			assert.Len(t, svc.Take(), 1)
+			pass(10 * time.Second) // the late answer counts for the next message
+			d := handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m3")})
+			assert.False(t, d.Notifies())
+			closeAtOnce(t, e)
+		})
+	}
+}
+
+// The phone is deleted while its notification waits behind another publish.
+func TestReadAfterLongWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: acceptAfter(5 * time.Minute)}
+		store := double.NewStore(nil)
+		e := newEngine(t, Config{Publisher: &svc, Store: store,
+			Policy: Policy{ServiceInFlight: 1, ReplyTimeout: time.Hour}})
+		raise(t, e, message("m1"), "first@example.com", juliet, "last@example.com")
+		remove(t, store, phone)
+		pass(time.Hour)
+		assert.Equal(t, []string{"first@example.com", "last@example.com"}, accounts(svc.Take()))
+		closeAtOnce(t, e)
+	})
+}
+
+// After a failed Refresh, the Store is left alone until an event needs it.
+func TestFailingStoreIsNotPolled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		down := on()
+		store := double.NewStore(double.Failing(down, "List"))
+		e := newEngine(t, Config{Publisher: &svc, Store: store})
+		sleeping(t, e, juliet)
+		keep(t, store, juliet, node("tablet"))
+		require.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
+		pass(time.Minute)
+		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
+		pass(time.Hour)
+		assert.Len(t, svc.Take(), 2)
+		assert.Equal(t, 2, e.Store().Fails)
+		down.Store(false)
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
+		assert.Len(t, d.Verdicts, 2)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// The phone enables push through another process before a removal is repeated.
+func TestRepeatedRemovalSparesNewerRegistration(t *testing.T) {
+	for _, removal := range []Event{
+		PushDisable{Session: SessionID{Account: juliet}, Key: Key{Service: phone.Service}},
+		AccountRemoved{Account: juliet},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			down := on()
+			store := double.NewStore(double.Failing(down, "Remove"))
+			e := newEngine(t, Config{Publisher: accept, Store: store})
+			other := newEngine(t, Config{Publisher: accept, Store: store})
+			enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
+			handle(t, other, enable, PushEnable{Session: enable.Session, Key: node("")})
+			_, err := e.Handle(t.Context(), removal)
+			require.ErrorIs(t, err, ErrStore)
+			pass(2 * time.Minute)
+			down.Store(false)
+			handle(t, other, enable)
+			pass(time.Minute)
+			require.Len(t, stored(t, store, juliet), 1)
+			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			assert.True(t, d.Notifies())
+			require.NoError(t, e.Close(t.Context()))
+			require.NoError(t, other.Close(t.Context()))
+		})
+	}
+}
+
+// A call hangs for more accounts than there are slots. Close must still store
+// what the other phones were notified of, and say if the Keeper has failed.
+func TestCloseKeepsDespiteHangs(t *testing.T) {
+	for _, hanging := range []string{"List", "Update", "Unread", "Keep"} {
+		synctest.Test(t, func(t *testing.T) {
+			var hangs atomic.Bool
+			hang := func(_ context.Context, method, account string) error {
+				if hangs.Load() && method == hanging && account != juliet {
+					time.Sleep(time.Hour)
+				}
+				return nil
+			}
+			store := double.NewStore(hang).Full()
+			e := newEngine(t, Config{Publisher: accept, Store: store,
+				Unread: unread(func(a string) (int, error) { return 1, hang(t.Context(), "Unread", a) })})
+			others := users(200)
+			sleeping(t, e, append(others, juliet)...)
+			pass(24 * time.Hour) // the next success is written to the Store
+			hangs.Store(true)
+			for _, account := range others {
+				handle(t, e, StanzaQueued{
+					Session: SessionID{Account: account, ID: "s1"}, Stanza: message("m2"),
+				})
+			}
+			err := closeWithin(t, e, 4*time.Second)
+			if hanging == "Keep" {
+				assert.ErrorContains(t, err, "200 accounts, whose phones may ring twice")
+			}
+			hangs.Store(false)
+
+			e = newEngine(t, Config{Publisher: accept, Store: store})
+			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason, hanging)
+			pass(2 * time.Hour)
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
+// The account is in use before Kept works. Its snapshot must neither be ignored
+// nor replaced.
+func TestKeptFailsForLong(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		down := on()
+		store := &double.Store{Store: kept(t), Before: double.Failing(down, "Kept")}
+		e := newEngine(t, Config{Publisher: &svc, Store: store.Full(), Keep: KeepAll})
+		for i := range 2 {
+			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
+			pass(time.Minute)
+		}
+		assert.Len(t, svc.Take(), 2)
+		down.Store(false)
+		pass(time.Minute)
+		assert.Len(t, svc.Take(), 1)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
