@@ -398,6 +398,8 @@ func (e *Engine) readFailed(en *entry) {
 const (
 	// rereadAfter is the age at which registrations are read again.
 	rereadAfter = 3 * time.Minute
+	// holdAgainAfter is that age for a notification that is in the queue.
+	holdAgainAfter = rereadAfter + 30*time.Second
 	// maxHold is how long a notification waits for that read. A phone call
 	// waits half as long.
 	maxHold = time.Second
@@ -419,7 +421,7 @@ func (e *Engine) holdForRead(s *shard, en *entry, isCall bool, now time.Time) bo
 func (e *Engine) holdAgain(s *shard, en *entry, k Key, now time.Time) bool {
 	tried := max(toInstant(fromSeconds(en.readAt)), en.holdUntil)
 	r := en.find(k)
-	if r == nil || r.pace.state != paceQueued || now.Sub(tried.time()) < rereadAfter+time.Minute {
+	if r == nil || r.pace.state != paceQueued || now.Sub(tried.time()) < holdAgainAfter {
 		return false
 	}
 	en.hadTurn = e.holdForRead(s, en, r.pace.hasCall(), now)

@@ -18,6 +18,8 @@ import (
 // This file tests that nobody waits for the trouble of another account, and
 // that an account's own trouble delays it only for a short time.
 
+var undelayed = Policy{MinInterval: -1}
+
 // sleeping gives each account a hibernated phone that has been notified of m1.
 func sleeping(t *testing.T, e *Engine, accounts ...string) {
 	for _, account := range accounts {
@@ -68,7 +70,7 @@ func TestReadBeforePublishIsSlow(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var svc double.Publisher
 			store := double.NewStore(double.Slow(10*time.Second, "List"))
-			e := newEngine(t, Config{Publisher: &svc, Store: store})
+			e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: undelayed})
 			sleeping(t, e, juliet)
 			svc.Take()
 			remove(t, store, phone)
@@ -106,7 +108,7 @@ func TestFailingStoreIsNotPolled(t *testing.T) {
 		var svc double.Publisher
 		down := on()
 		store := double.NewStore(double.Failing(down, "List"))
-		e := newEngine(t, Config{Publisher: &svc, Store: store})
+		e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: undelayed})
 		sleeping(t, e, juliet)
 		keep(t, store, juliet, node("tablet"))
 		require.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
