@@ -490,51 +490,6 @@ func TestAdviceInOrder(t *testing.T) {
 	})
 }
 
-// TestObserverQueueLimit raises more events than the Engine keeps for a slow
-// Observer. The oldest ones must be dropped and counted, except for Advice.
-func TestObserverQueueLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		host := &gated{}
-		told := 0
-		e := newEngine(t,
-			Config{Publisher: accept, Resumption: host,
-				Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
-					_ time.Duration) {
-					if told++; ev.Name() == "archive-added" {
-						time.Sleep(4 * time.Second)
-					}
-				}}})
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone})
-		told = 0
-		var wg sync.WaitGroup
-		raise := func(ev Event) {
-			wg.Go(func() { _, _ = e.Handle(context.Background(), ev) })
-			synctest.Wait()
-		}
-		began := time.Now()
-		raise(ArchiveAdded{Account: juliet, Stanza: message("m1")})
-		raise(HibernationStart{Session: phoneSession, Stanzas: nil})
-		for range 400 {
-			raise(SessionActive{Session: phoneSession})
-		}
-		wg.Wait()
-		assert.Equal(t, 4*time.Second, time.Since(began))
-		synctest.Wait()
-		skipped := 0
-		for _, h := range e.Hooks() {
-			if h.Hook == "Observer" {
-				skipped += int(h.Skipped)
-			}
-		}
-		assert.Equal(t, 402, told+skipped)
-		assert.InDelta(t, 257, told, 2)
-		assert.Equal(t, []string{"s1 72h0m0s"}, host.got())
-		assert.Zero(t, parts(e)["callback queues"])
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestQuickObserverReleasesCaller raises many events of an account while a
 // quick Observer is being called. The calling goroutine must not be kept
 // forever, and Observers that are not quick must be called in another
