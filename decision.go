@@ -360,8 +360,10 @@ func (q ChatQuestion) Answer(info ChatInfo, err error) ChatAnswer {
 
 // This part lists the rules and the reasons of verdicts.
 
-// Rule identifies a rule. Later versions can add rules. docs/rules.md describes
-// the rules R1 to R17.
+// Rule identifies a rule. Later versions can add rules. The page [Rules]
+// describes the rules R1 to R17.
+//
+// [Rules]: https://github.com/xmpp-push/push/blob/main/docs/rules.md
 type Rule uint8
 
 const (

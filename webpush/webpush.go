@@ -19,7 +19,11 @@
 //   - It answers requests for the server's key with [Publisher.AnswerServices].
 //   - It announces [Feature] for its domain.
 //
-// The README has the details. docs/webpush.md is for authors of web clients.
+// The [README] has the details. The page [Web Push] is for authors of web
+// clients.
+//
+// [README]: https://github.com/xmpp-push/push/blob/main/webpush/README.md
+// [Web Push]: https://github.com/xmpp-push/push/blob/main/docs/webpush.md
 package webpush
 
 import (

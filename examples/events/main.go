@@ -1,5 +1,6 @@
 // Command events is the smallest program that raises the events of package push
-// by hand. docs/events.md has a whole server.
+// by hand. A whole server is in
+// https://github.com/xmpp-push/push/blob/main/docs/events.md.
 package main
 
 import (
