@@ -443,6 +443,12 @@ func (n *Notification) token(host string) (token, key string) {
 	claims := make([]webpush.Claim, len(keys.Claims))
 	for i, claim := range keys.Claims {
 		claims[i] = webpush.Claim(claim)
+		// The audience must be an origin (RFC 8292 §2), but Borogove names only
+		// the host (Client.hx). Mozilla's service refuses that (autopush-rs,
+		// subscription.rs).
+		if claim.Name == "aud" && claim.Value != "" && !strings.Contains(claim.Value, "://") {
+			claims[i].Value = "https://" + strings.TrimSuffix(claim.Value, ":443")
+		}
 	}
 	contact := n.Contact
 	hasSubject := slices.ContainsFunc(claims, func(c webpush.Claim) bool { return c.Name == "sub" })
@@ -494,6 +500,7 @@ func (c *Carried) parse(data []byte, account string) *sce.Stanza {
 		return nil
 	}
 	s.Address(account, c.Stanza.From)
+	s.EnsureID()
 	if c.Archive != "" {
 		s.Identify(account, c.Archive)
 	}

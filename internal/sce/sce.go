@@ -95,6 +95,14 @@ func copied(e *stanzaxml.Element, account string) *stanzaxml.Element {
 // Add puts the stanza o behind s in the envelope. Envelope does not shorten o.
 func (s *Stanza) Add(o *Stanza) { s.forwarded = append(s.forwarded, o.forwarded...) }
 
+// EnsureID gives the stanza a random attribute id if it has none. Borogove
+// fails on a message without any ID (ChatMessageBuilder.hx, build).
+func (s *Stanza) EnsureID() {
+	if s.root.Attr("id") == "" {
+		s.root.SetAttr("id", rand.Text())
+	}
+}
+
 // Identify adds the ID that an archive has assigned to the stanza (XEP-0359).
 // archive is the JID of the archive's account or room. Identify removes other
 // IDs that claim to be from the same archive.

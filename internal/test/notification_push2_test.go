@@ -18,6 +18,7 @@ import (
 	"log/slog"
 	"math/big"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -244,6 +245,22 @@ func TestPush2TokenSubject(t *testing.T) {
 	}
 }
 
+func TestPush2TokenAudience(t *testing.T) {
+	for asked, want := range map[string]string{
+		"push.example.com":         "https://push.example.com",
+		"push.example.com:443":     "https://push.example.com",
+		"push.example.com:8443":    "https://push.example.com:8443",
+		"https://push.example.com": "https://push.example.com",
+	} {
+		send := newWebKeys(t).webPush()
+		send.Claims[0].Value = asked
+		token := both2(t, notification2(send))[0].Notification.JWT.Text
+		claims, err := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
+		require.NoError(t, err)
+		assert.Contains(t, string(claims), `"aud":"`+want+`"`)
+	}
+}
+
 // TestPush2TokenWithoutContact checks the cases in which the server's domain
 // does not stand in for Policy.Contact.
 func TestPush2TokenWithoutContact(t *testing.T) {
@@ -348,7 +365,8 @@ func forwardedIn(t *testing.T, c *Carried) string {
 }
 
 // TestPush2StanzaAsInSession checks that the content has the form in which a
-// session receives the stanza, and that it has a message for Borogove.
+// session receives the stanza, and that it has a message with an ID for
+// Borogove.
 func TestPush2StanzaAsInSession(t *testing.T) {
 	const (
 		romeo   = `from='romeo@example.net/x' to='juliet@example.com'`
@@ -359,6 +377,7 @@ func TestPush2StanzaAsInSession(t *testing.T) {
 		jingle  = `<iq ` + romeo + ` type='set'><jingle xmlns='urn:xmpp:jingle:1' action='session-initiate' sid='c'><content><description xmlns='urn:xmpp:jingle:apps:rtp:1' media='audio'%s</content></jingle></iq>`
 		propose = `<propose xmlns='urn:xmpp:jingle-message:0' id='c'><description xmlns='urn:xmpp:jingle:apps:rtp:1' media='audio'/></propose>`
 	)
+	randomID := regexp.MustCompile(` id='[A-Z2-7]{26}'`)
 	declared := strings.Replace(proceed, "<message", "<message xmlns='jabber:client'", 1)
 	codecs := ">" + strings.Repeat(`<payload-type id='111' name='opus'/>`, 100) + "</description>"
 	for name, c := range map[string]struct{ stanza, want string }{
@@ -376,7 +395,9 @@ func TestPush2StanzaAsInSession(t *testing.T) {
 	} {
 		st, err := ParseStanzaFor(juliet, []byte(c.stanza))
 		require.NoError(t, err, name)
-		assert.Equal(t, c.want, forwardedIn(t, &Carried{Stanza: st}), name)
+		got := forwardedIn(t, &Carried{Stanza: st})
+		assert.Equal(t, c.want, randomID.ReplaceAllString(got, ""), name)
+		assert.Regexp(t, randomID, got[max(strings.LastIndex(got, "<message"), 0):], name)
 	}
 }
 
