@@ -420,6 +420,9 @@ func (a *account) receivePresence(st *element.Element, direct *session) (out []*
 		if c == nil && !a.canStoreRequest(from) {
 			return []*element.Element{element.Error(st, "wait", "resource-constraint")}
 		}
+		if c != nil && c.Pending != nil {
+			return nil // the user already has this request (RFC 6121 §A.3.1)
+		}
 		st = a.storeRequest(st, bare)
 	case "subscribed":
 		if c == nil || !c.Asked {

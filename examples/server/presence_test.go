@@ -61,6 +61,23 @@ func TestContacts(t *testing.T) {
 	})
 }
 
+// TestRepeatedRequest repeats a subscription request, as Prosody does at each
+// login of the requester.
+func TestRepeatedRequest(t *testing.T) {
+	bubble(t, func(w *world) {
+		phone, romeo := w.connect("juliet", "phone"), w.connect("romeo", "balcony")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		phone.Close()
+		settle()
+		request := element.New("", "presence", "type", "subscribe", "to", "juliet@localhost")
+		w.ok(romeo.Send(request))
+		w.published(7*24*time.Hour, "n1 alert")
+		w.ok(romeo.Send(request))
+		w.published(time.Minute)
+		romeo.Close()
+	})
+}
+
 // presences returns the presence that a client has received since the last
 // call, as "type from".
 func (w *world) presences(c *peer.Client) (got []string) {

@@ -536,6 +536,9 @@ func (a *account) deliver(m *message, sessions []*session) {
 		a.saveMessage(m)
 	}
 	a.addOffline(m)
+	if a.srv.stopping.Load() && !a.srv.db.Durable {
+		return // the message ends with the server, so a phone could not fetch it
+	}
 	a.srv.push.Offline(a.jid, a.pushElement(m.document()))
 }
 

@@ -105,8 +105,8 @@ type Server struct {
 	listeners  []net.Listener
 	streams    map[*stream]struct{}
 	closed     bool
-	// stopping is set while the server stops. The sessions then continue after
-	// the next start, although their connections end.
+	// stopping is set while the server stops. If it stores its data, the
+	// sessions continue after the next start, although their connections end.
 	stopping  atomic.Bool
 	serving   sync.WaitGroup
 	strangers strangers
@@ -293,9 +293,8 @@ func (s *Server) Close(ctx context.Context) error {
 		l.Close()
 	}
 	s.mu.Unlock()
-	if s.db.Durable {
-		s.stopping.Store(true)
-	} else {
+	s.stopping.Store(true)
+	if !s.db.Durable {
 		for a := range s.allAccounts() {
 			s.route(a.endAll("system-shutdown")...)
 		}

@@ -275,6 +275,23 @@ func TestClosedUnacknowledged(t *testing.T) {
 	})
 }
 
+// TestStopDoesNotRingAgain stops a server without a folder while a connected
+// phone has not acknowledged a message that it was notified of.
+func TestStopDoesNotRingAgain(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo, phone := w.connect("romeo", "balcony"), w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		settle()
+		phone.Deaf()
+		romeo.Chat("juliet@localhost", "Hi")
+		w.published(time.Minute, "n1 alert")
+		w.ok(phone.Send(element.New(nsCSI, "active")))
+		settle()
+		w.ok(w.srv.Close(w.ctx()))
+		w.published(time.Minute)
+	})
+}
+
 // TestResumeOthersSession checks that an account cannot resume a session of
 // another account.
 func TestResumeOthersSession(t *testing.T) {
