@@ -250,6 +250,9 @@ func (a *Account) idleAt() (time.Time, bool) {
 	var at time.Time
 	if a.lastRemembered != 0 {
 		at = a.lastRemembered.time().Add(a.policy.RememberFor)
+		if a.hasPendingRequest() {
+			at = at.Add(a.policy.MaxResume)
+		}
 	}
 	for _, r := range a.regs {
 		p := &r.pace
@@ -374,11 +377,22 @@ func (e *Effects) addDrop(d Drop) {
 
 // remember records that the device is notified of a stanza. The size of
 // r.notified is limited. When it is full, its oldest stanza is forgotten and no
-// longer counts as unread.
+// longer counts as unread. The new entry replaces an earlier one of the stanza.
 func (r *registration) remember(hash uint64, now time.Time, p *Policy) {
+	r.uncount(hash &^ seen.Flags)
+	r.notified.Forget(hash &^ seen.Flags)
 	if r.notified.Add(hash, now, p.Remember).Hash&seen.Counts != 0 {
 		r.unread--
 	}
+}
+
+// findNotified returns the entry of a stanza that the device was notified of,
+// or is about to be. It returns nil if the push service has rejected it.
+func (r *registration) findNotified(hash uint64) *seen.Stanza {
+	if s := r.notified.Find(hash); s != nil && !s.Rejected {
+		return s
+	}
+	return nil
 }
 
 // uncount removes a stanza from the unread count.
@@ -489,7 +503,7 @@ func (a *Account) Notified(k Key, now time.Time, ids ...string) bool {
 		return false
 	}
 	for _, id := range ids {
-		if h := a.hash(id); h != 0 && !r.notified.Has(h) {
+		if h := a.hash(id); h != 0 && r.findNotified(h) == nil {
 			r.remember(h, now, a.policy)
 			a.lastRemembered = toInstant(now)
 		}
@@ -515,8 +529,9 @@ func (a *Account) Prune(now time.Time) bool {
 	a.ensurePolicy()
 	age := a.policy.RememberFor
 	// For some time after the end of a session, the host may raise other events
-	// for its unacknowledged stanzas.
-	if len(a.sessions) > 0 || a.sessionJustEnded(now) {
+	// for its unacknowledged stanzas. A contact's server may repeat a request at
+	// each login of the contact (Prosody).
+	if len(a.sessions) > 0 || a.sessionJustEnded(now) || a.hasPendingRequest() {
 		age += a.policy.MaxResume
 	}
 	for _, r := range a.regs {
@@ -723,7 +738,7 @@ func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 		return
 	}
 	if awaitsQueue {
-		if st.ID == "" || !r.notified.Has(j.identity(st)) {
+		if st.ID == "" || r.findNotified(j.identity(st)) == nil {
 			j.a.expectEvent(r, st, j.fingerprint(st), j.f.Now)
 		}
 		return

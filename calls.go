@@ -224,7 +224,7 @@ func (a *Account) endsCall(st *Stanza) bool {
 // Several stanzas can announce the same call (XEP-0353 §3.1).
 func (a *Account) notifiedOfCall(st *Stanza, r *registration) bool {
 	return st.Content == ContentCall && a.anyCallEntry(st, func(n recentStanza) bool {
-		return r.notified.Has(n.hash)
+		return r.findNotified(n.hash) != nil
 	})
 }
 

@@ -33,28 +33,30 @@ func (a *Account) handleAcknowledged(e Acknowledged, d *Decision) {
 	var buf [16]uint64
 	var hashes []uint64 // computed on first use
 	for _, r := range a.regs {
-		wasNotified := r.isOfSession(s) && r.notified.Len() > 0
+		standsIn := a.canStandIn(r, s)
+		wasNotified := (s.bound == r || standsIn) && r.notified.Len() > 0
 		if !wasNotified && !r.pace.pending() {
 			continue
 		}
 		if hashes == nil {
 			hashes = a.appendHashes(buf[:0], e.IDs)
 		}
+		// r may still be another device's, so only its unread count changes.
+		if standsIn {
+			for _, h := range hashes {
+				r.uncount(h)
+			}
+		}
 		r.acknowledge(s, hashes, &d.Effects)
 	}
 	s.noteTraffic()
 }
 
-// isOfSession reports whether s is bound to r, or r can stand in for the
-// registration that s is bound to.
-func (r *registration) isOfSession(s *session) bool {
-	return s.bound == r || r.isSiblingOf(s.bound)
-}
-
 // acknowledge records that the session s has received the stanzas with the
-// given hashes, which must be in ascending order.
+// given hashes, which must be in ascending order. That is evidence only for the
+// registration that s is bound to, and for notifications that s has caused.
 func (r *registration) acknowledge(s *session, hashes []uint64, e *Effects) {
-	if r.isOfSession(s) {
+	if s.bound == r {
 		if slices.ContainsFunc(hashes, r.isOutstanding) {
 			r.resetRepeats()
 		}
@@ -111,6 +113,7 @@ func (r *registration) preventRepeat(hash uint64) {
 	r.uncount(hash)
 	if s := r.notified.Find(hash); s != nil {
 		s.Hash |= noRepeat
+		s.Rejected = false
 	}
 }
 
@@ -138,8 +141,6 @@ func (r *registration) rememberAgain(mark uint64, now time.Time, p *Policy) {
 	if s := r.notified.Find(hash); s != nil {
 		repeats = s.Repeats + 1
 	}
-	r.uncount(hash)
-	r.notified.Forget(hash)
 	r.pace.cancelRetry(hash)
 	r.remember(mark, now, p)
 	r.notified.Find(hash).Repeats = repeats

@@ -79,6 +79,7 @@ const (
 	skippedStanza       = 6  // a message that caused no notification because of a setting
 	subscriptionRequest = 8  // a subscription request
 	callTaken           = 10 // a call that the user has accepted or refused
+	invitation          = 12 // an invitation; the field message is the hash of the room
 )
 
 // maxSkipped limits the number of entries with the value skippedStanza for each
@@ -137,55 +138,114 @@ func (a *Account) notifiedOfTarget(st *Stanza, r *registration) bool {
 	t := a.target(st)
 	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
 		n.chat = unflagged(n.chat) // the user may have read it
-		return t.matches(&n) && r.notified.Has(n.hash)
+		return t.matches(&n) && r.findNotified(n.hash) != nil
 	})
 }
 
-// copyWindow is how long after a private message of a room its copies are
-// expected, in seconds. After that, the sender may have used the ID again.
-const copyWindow = 10
+// These constants limit the time between a stanza and a copy of it.
+const (
+	// privateCopyTime applies to a room's private message. After that time, the
+	// sender may have used the ID again.
+	privateCopyTime = 10 * time.Second
+	// invitationCopyTime applies to invitations. A later one is news again,
+	// because the user may have declined the first or left the room.
+	invitationCopyTime = 10 * time.Minute
+	// ringTime is how long a notification counts as just sent.
+	ringTime = time.Minute
+)
 
-// notifiedOfCopy reports whether r was notified of another copy of st. The
-// archive gives each copy its own ID. There are two kinds of copies:
+// coveringCopy returns the entry in r.notified of a stanza that makes a
+// notification of st needless, or nil. Each copy of a stanza has its own ID in
+// the archive. There are three kinds of copies:
 //
 //   - A sender that gets no receipt may send a message again (Monal issue 352).
 //     Only the origin-id proves that, because clients reuse the id attribute.
 //   - A room sends a private message to each of the user's clients in the room
 //     (XEP-0045 §7.5). These copies come at once.
-func (a *Account) notifiedOfCopy(st *Stanza, r *registration, now time.Time) bool {
+//   - A room and a friend can both invite the user, and the room can announce
+//     the membership too (Zom-iOS-XMPP issue 536).
+func (a *Account) coveringCopy(st *Stanza, r *registration, now time.Time) *seen.Stanza {
 	if st.Class != ClassImportant {
-		return false
-	}
-	if a.firstCopy(st, st.OriginID, true, r) != nil {
-		return true
-	}
-	if !st.isPrivate() {
-		return false
-	}
-	first := a.firstCopy(st, st.MessageID, false, r)
-	return first != nil && now.Unix()-int64(first.At) <= copyWindow
-}
-
-// firstCopy returns the entry in r.notified of the latest message that has the
-// same sender as st, and the given ID. If isOrigin is set, that must be the
-// message's origin-id. It returns nil if there is no such message.
-func (a *Account) firstCopy(st *Stanza, id string, isOrigin bool, r *registration) *seen.Stanza {
-	if id == "" {
 		return nil
 	}
-	own := a.recentEntry(st, 0, id)
+	var resent, private recentStanza
+	if st.OriginID != "" {
+		resent = a.recentEntry(st, 0, st.OriginID)
+	}
+	if st.MessageID != "" && st.isPrivate() {
+		private = a.recentEntry(st, 0, st.MessageID)
+	}
+	room := a.shortHash(st.invitedRoom())
+	if resent.message == 0 && private.message == 0 && room == 0 {
+		return nil
+	}
 	for _, n := range slices.Backward(a.recent) {
-		if !n.hasName(own.message) || unflagged(n.chat) != own.chat || n.sender == skippedStanza {
+		var limit time.Duration
+		switch chat := unflagged(n.chat); {
+		case n.sender == skippedStanza:
+			continue
+		case chat == resent.chat && n.message == flagged(resent.message):
+			limit = maxDuration
+		case chat == private.chat && n.hasName(private.message):
+			limit = privateCopyTime
+		case n.sender == invitation && n.message == room:
+			limit = invitationCopyTime
+		default:
 			continue
 		}
-		if isOrigin && n.message != flagged(own.message) {
-			continue
-		}
-		if first := r.notified.Find(n.hash); first != nil {
+		first := r.findNotified(n.hash)
+		if first != nil && age(first, now) <= limit && r.coversCopies(first, now) {
 			return first
 		}
 	}
 	return nil
+}
+
+// coversCopies reports whether there is evidence that r's device needs no
+// notification of a copy of the stanza first. An earlier notification alone is
+// no evidence: the server may have bounced the stanza, and the copy is then the
+// only one that the device can get.
+func (r *registration) coversCopies(first *seen.Stanza, now time.Time) bool {
+	switch {
+	case first.Hash&noRepeat != 0: // the device has got it, or the user has read it
+		return true
+	case r.pace.isPending(first.Hash &^ seen.Flags): // the device is about to ring
+		return true
+	}
+	// The device has only just rung, and will find the copy when it connects.
+	return age(first, now) <= ringTime && first.Hash&connectedSince == 0
+}
+
+// age returns how long ago an entry was added, in whole seconds.
+func age(s *seen.Stanza, now time.Time) time.Duration {
+	return now.Truncate(time.Second).Sub(fromSeconds(s.At))
+}
+
+// invitedRoom returns the room that st invites the user to, or "". An
+// invitation to a call in a room does not count, because each call is news.
+func (st *Stanza) invitedRoom() string {
+	if st.Content != ContentInvitation || st.call() != nil {
+		return ""
+	}
+	if st.Details != nil && st.Details.Room != "" {
+		return addr.Bare(addr.Spelled(st.Details.Room))
+	}
+	return addr.Bare(st.From)
+}
+
+// hasPendingRequest reports whether a device was notified of a subscription
+// request that the user cannot have answered, because no session has ended
+// since. It is only called for an account without sessions.
+func (a *Account) hasPendingRequest() bool {
+	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
+		if n.sender != subscriptionRequest {
+			return false
+		}
+		return slices.ContainsFunc(a.regs, func(r *registration) bool {
+			s := r.notified.Find(n.hash)
+			return s != nil && fromSeconds(s.At).After(a.lastSessionEnd.time())
+		})
+	})
 }
 
 // noteRecent remembers a stanza that causes a notification. The argument h is
@@ -206,6 +266,9 @@ func (a *Account) noteRecent(st *Stanza, h uint64) {
 	if st.Content == ContentSubscription {
 		a.addRecent(recentStanza{hash: h, message: a.shortHash(st.ID), sender: subscriptionRequest})
 		return
+	}
+	if room := st.invitedRoom(); room != "" {
+		a.addRecent(recentStanza{hash: h, message: a.shortHash(room), sender: invitation})
 	}
 	hasOrigin := st.Class == ClassImportant && st.OriginID != ""
 	if hasOrigin {

@@ -227,7 +227,7 @@ func (a *Account) preview(ev Event, f *Facts, byChat bool, visit visitor) {
 	for _, r := range a.regs {
 		// Whether r stands in for the session's registration depends on a veto
 		// that the host has not given yet. So assume that it does.
-		mayStandIn := s != nil && byChat && r.isSiblingOf(s.bound)
+		mayStandIn := byChat && a.canStandIn(r, s)
 		if s != nil && s.bound != r && !mayStandIn {
 			continue
 		}
@@ -258,7 +258,8 @@ func (a *Account) preview(ev Event, f *Facts, byChat bool, visit visitor) {
 func (a *Account) Asks(ev Event, f Facts) []ChatQuestion {
 	var list []ChatQuestion
 	a.preview(ev, &f, false, func(r *registration, st Stanza, n ruling) {
-		if n.rule != RuleCallEnd && n.reason.mayDependOnChat(&st) {
+		// A copy can be from another chat, whose filters come before R11.
+		if n.rule != RuleCallEnd && n.reason.mayDependOnChat(&st) || n.before.ofCopy {
 			list = a.appendQuestion(list, r, &st, f.Now)
 		}
 	})

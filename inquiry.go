@@ -246,7 +246,7 @@ func (q *inquiry) setStanza(st *Stanza, i int) {
 	// applies. But that may have been before the device began to ring.
 	if st.Content == ContentCallEnd && q.a.endsCall(st) {
 		q.ringing = q.a.isRinging(st, q.r)
-		q.endsCall = q.ringing || !q.r.notified.Has(q.identity(st))
+		q.endsCall = q.ringing || q.r.findNotified(q.identity(st)) == nil
 	}
 }
 
@@ -327,13 +327,15 @@ func (q *inquiry) recall(st *Stanza) earlierNotification {
 	if hash == 0 {
 		return earlierNotification{}
 	}
-	entry := q.r.notified.Find(hash)
-	switch {
-	case entry == nil && q.a.notifiedOfCopy(st, q.r, q.f.Now):
-		return earlierNotification{exists: true, ofCopy: true}
-	case entry == nil: // another stanza can have announced the same call
+	entry := q.r.findNotified(hash)
+	if entry == nil {
+		if first := q.a.coveringCopy(st, q.r, q.f.Now); first != nil {
+			return earlierNotification{exists: true, ofCopy: true, noRepeat: first.Hash&noRepeat != 0}
+		}
+		// Another stanza can have announced the same call.
 		return earlierNotification{exists: st.Details != nil && q.a.notifiedOfCall(st, q.r)}
-	case entry.Hash&connectedSince == 0:
+	}
+	if entry.Hash&connectedSince == 0 {
 		return earlierNotification{exists: true}
 	}
 	return earlierNotification{

@@ -148,7 +148,7 @@ func (j *judgement) judgeWithoutStanza() {
 // the ruling.
 func (j *judgement) judgeStanza(st *Stanza, i int, d *Decision) {
 	j.setStanza(st, i)
-	j.standsIn = j.session != nil && j.r.isSiblingOf(j.session.bound) && j.isVetoedForFirst(i)
+	j.standsIn = j.isVetoedForFirst(i) && j.a.canStandIn(j.r, j.session)
 	// If the notification of a call has not been sent yet, its end withdraws
 	// it. The device then does not ring, and need not be stopped.
 	if j.endsCall {
@@ -233,9 +233,13 @@ func (j *judgement) rememberSkipped(st *Stanza, n *ruling, e *Effects) {
 		j.a.noteSkipped(st)
 	case isOwn:
 		j.a.handleReflection(st, j.f.Now, e)
-	// Later events can contain this copy again.
+	// Later events can contain this copy again. Unless the device has got the
+	// first one, the copy can notify it as the first one could (see mayRepeat).
 	case n.before.ofCopy:
-		j.r.remember(j.hash|noRepeat, j.f.Now, j.policy)
+		j.r.remember(j.hash, j.f.Now, j.policy)
+		if n.before.noRepeat {
+			j.r.preventRepeat(j.hash)
+		}
 		j.a.noteSkipped(st)
 	// A stanza that the device never acknowledges may stay in the queue for
 	// weeks. If it were forgotten, it would notify the device anew.

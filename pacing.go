@@ -723,6 +723,12 @@ func (p *pacer) isWaiting(hash uint64) bool {
 	return slices.ContainsFunc(p.waiting, func(b batch) bool { return b.contains(hash) })
 }
 
+// isPending is like isWaiting, but includes the notification in flight.
+func (p *pacer) isPending(hash uint64) bool {
+	inFlight := slices.ContainsFunc(p.flight, func(b batch) bool { return b.contains(hash) })
+	return inFlight || p.isWaiting(hash)
+}
+
 // markMissed turns calls that can no longer ring into missed calls, which are
 // important but not urgent. It reports whether a call in the waiting
 // notification was changed.

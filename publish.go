@@ -297,6 +297,7 @@ func (a *Account) endError(
 		res.RetryAt = a.retry(r, wait, true, now, e)
 		return
 	}
+	r.markRejected()
 	r.giveUp(ReasonRejected, reply.Condition, e)
 	if res.Update.Disabled.IsZero() {
 		p.pause(toInstant(now.Add(wait)))
@@ -314,6 +315,30 @@ func (r *registration) updateHealth(u Update, res *Result) {
 	r.Health = u.Apply(r.Health)
 	res.Store = true
 	res.Update = u
+}
+
+// markRejected is called if the push service has refused the notification in
+// flight for good. Its stanzas still count as unread. But they have notified
+// nobody, so later events may try again.
+func (r *registration) markRejected() {
+	r.undoAlerts()
+	for i := range r.pace.flight {
+		for _, n := range r.pace.flight[i].stanzas {
+			if n.hasID() && r.isOutstanding(n.idHash()) {
+				s := r.notified.Find(n.idHash())
+				s.Rejected = s.Repeats == 0 // otherwise an earlier publish has succeeded
+			}
+		}
+	}
+}
+
+// undoAlerts undoes markAlertsSent after the publish has failed.
+func (r *registration) undoAlerts() {
+	for i := range r.alerts {
+		if int64(r.alerts[i].at) >= r.pace.lastPublish.time().Unix() {
+			r.alerts[i].at = 0
+		}
+	}
 }
 
 // giveUp ends the publish in flight, and drops its notification.
@@ -339,11 +364,7 @@ func (a *Account) retry(r *registration, delay time.Duration, refused bool, now 
 	e *Effects) time.Time {
 	p := &r.pace
 	r.dropCancelled(e)
-	for i := range r.alerts { // the device has not alerted the user yet
-		if int64(r.alerts[i].at) >= p.lastPublish.time().Unix() {
-			r.alerts[i].at = 0
-		}
-	}
+	r.undoAlerts()
 	p.retry(now, delay, refused, a.quietUntil(r), a.policy)
 	at := p.readyAt(toInstant(now))
 	if at.Before(lastExpiry(p.waiting, a.policy)) {
@@ -525,7 +546,7 @@ func (r *registration) spaceErrors(now time.Time) (failing time.Time, counts boo
 }
 
 // flightDrop returns a Drop for the notification in flight. It does not remove
-// the stanzas from r.notified, because they were sent.
+// the stanzas from r.notified.
 func (r *registration) flightDrop(reason Reason, detail string) Drop {
 	d := Drop{Key: r.Key, Class: highestClass(r.pace.flight), Reason: reason, Detail: detail}
 	for i := range r.pace.flight {

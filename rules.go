@@ -118,7 +118,8 @@ func decide(s *situation, st *Stanza, chat *chatFacts, out *terms) (Rule, Reason
 		out.class = min(st.Class, ClassUrgent)
 	}
 	// A file can come in two messages: first its name, then its address
-	// (XEP-0447 §3.3). It alerts only once.
+	// (XEP-0447 §3.3). The address does not alert a device that was notified of
+	// the name.
 	if st.isSource() && s.originalNotified {
 		out.class = ClassPlain
 	}
@@ -582,10 +583,17 @@ func worthWaking(s *situation, st *Stanza) bool {
 // if several events contain the stanza. The function mayRepeat describes the
 // only exception.
 //
+// The evidence for this silence is that the device's own notification was sent
+// or is pending. One that was dropped or rejected does not count, and neither
+// does the notification of another device.
+//
 // Stanzas are identified by their ID. All subscription requests of a contact
-// count as one stanza. So do all stanzas that announce the same call, the
-// copies of a room's private message for the user's several clients, and a
-// message that its sender sends again with the same origin-id (XEP-0359).
+// count as one stanza, and so do all stanzas that announce the same call.
+//
+// The same news can also come with different IDs: a message that is sent again,
+// a room's private message for several clients, or the invitations to one room.
+// Such a copy is silent only if this device has got the first one, the user has
+// read it, or the device has only just rung; see Account.coveringCopy.
 //
 // notifyOnce is called if decide would notify the device, and the device was
 // notified of the stanza before. It changes the ruling n of decide.

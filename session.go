@@ -781,7 +781,8 @@ func (a *Account) roomSessionState(r *registration, joined []string) (connected,
 }
 
 // hasMovedFrom reports whether the session's device now uses another
-// registration at the same push service instead of r.
+// registration at the same push service instead of r. The evidence is the
+// client ID, unless two devices are known to share it.
 func (s *session) hasMovedFrom(r *registration) bool {
 	if r.Client == "" || s.device != r.Client || s.bound == nil {
 		return false
@@ -789,10 +790,14 @@ func (s *session) hasMovedFrom(r *registration) bool {
 	return s.bound.Service == r.Service && !s.bound.isShared()
 }
 
-// isSiblingOf reports whether r and o are two registrations of one device at
-// one push service.
-func (r *registration) isSiblingOf(o *registration) bool {
-	return o != nil && o != r && r.Client != "" && r.Client == o.Client && r.Service == o.Service
+// canStandIn reports whether r is a further registration of the device of s at
+// the same push service. The client ID is the evidence for that, unless another
+// session is bound to r: a device that was set up from a backup has the same ID.
+func (a *Account) canStandIn(r *registration, s *session) bool {
+	if s == nil || s.bound == r || !s.hasMovedFrom(r) {
+		return false
+	}
+	return !slices.ContainsFunc(a.sessions, func(o *session) bool { return o.bound == r })
 }
 
 // movedSessionState is used if no session is bound to r. The device of r may

@@ -84,6 +84,7 @@ var sections = []section{
 	{65, codeRepeats},
 	{71, codeCarriedPush2},
 	{73, codeParts},
+	{75, codeRejected},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have

@@ -625,6 +625,20 @@ func codeRepeats(c *codec, a *Account) {
 	}
 }
 
+// codeRejected codes which stanzas the push service has rejected. Without this
+// section, they count as notified.
+func codeRejected(c *codec, a *Account) {
+	for i, r := range a.regs {
+		j := 0
+		for s := range r.notified.All() {
+			if c.entry(i, s.Rejected, j) && c.reading {
+				s.Rejected = true
+			}
+			j++
+		}
+	}
+}
+
 // codeRecent codes Account.recent. Without this section, a pending notification
 // is still sent after the user has read the message on another device.
 func codeRecent(c *codec, a *Account) {

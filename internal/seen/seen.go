@@ -17,6 +17,8 @@ type Stanza struct {
 	At uint32
 	// Repeats is a counter for the caller. It is zero in a new entry.
 	Repeats uint8
+	// Rejected is set by the caller if the notification has failed for good.
+	Rejected bool
 }
 
 const (

@@ -35,7 +35,7 @@ var whats = []string{
 	"archived", "archived", "offline", "offline", "offline", "groupchat", "ping", "revoked",
 	"removed",
 	"flush", "prune", "snapshot", "snapshot", "displayed", "displayed", "displayed", "own",
-	"retracted", "active", "presence", "changed", "naps", "naps",
+	"retracted", "active", "presence", "changed", "naps", "naps", "bounce", "bounce",
 }
 
 var steps = rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step {
@@ -138,7 +138,7 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending,
 		}
 		switch st.what {
 		case "open":
-			s.event(SessionOpen{Session: session, Client: fmt.Sprint("c", st.session)})
+			s.event(opening(session, st.session%2)) // two devices share a client ID
 		case "close":
 			s.event(SessionClose{Session: session})
 		case "enable":
@@ -186,6 +186,8 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending,
 					s.restart(t, s.account(account))
 				}
 			}
+		case "bounce":
+			bounce(s, account, i, st)
 		case "displayed":
 			up := sts[0].ID
 			if st.key == 2 {
@@ -245,6 +247,34 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending,
 	return b.transcript.String()
 }
 
+func opening(s SessionID, client int) SessionOpen {
+	return SessionOpen{Session: s, JID: s.Account + "/" + s.ID, Client: fmt.Sprint("c", client)}
+}
+
+// bounce plays step number i. A phone's session ends with a message that is not
+// stored, and the sender sends the message again. A tablet has the same client
+// ID. The step chooses who acknowledges the message, and how long that takes.
+func bounce(s *sim, account string, i int, st step) {
+	phone := SessionID{Account: account, ID: fmt.Sprint("phone", i)}
+	tablet := SessionID{Account: account, ID: fmt.Sprint("tablet", i)}
+	s.event(opening(phone, 0))
+	s.event(PushEnable{Session: phone, Key: Key{Service: services[0], Node: "n0"}})
+	s.event(opening(tablet, 0))
+	s.event(PushEnable{Session: tablet, Key: Key{Service: services[0], Node: "n2"}})
+	s.event(HibernationStart{Session: phone})
+	m := Stanza{
+		ID: fmt.Sprint("m", 6*i+1000), From: "nurse@example.com/x", To: account,
+		OriginID: fmt.Sprint("o", i), Content: ContentText, Class: ClassImportant,
+	}
+	s.event(StanzaQueued{Session: phone, Stanza: m})
+	s.event(Acknowledged{Session: []SessionID{phone, tablet, tablet}[st.key], IDs: []string{m.ID}})
+	s.event(SessionClose{Session: phone})
+	s.event(SessionClose{Session: tablet})
+	s.advance(s.now.Add(time.Duration(st.stanzas[0]) * 20 * time.Second))
+	m.ID = fmt.Sprint("m", 6*i+1003)
+	s.event(Offline{Account: account, Stanza: m})
+}
+
 // book records the results of the library, to find notifications that the
 // library loses.
 type book struct {
@@ -281,6 +311,14 @@ type pages struct {
 	// marks contains the stanzas that must not notify again, in the order of
 	// their Decisions. If a stanza may notify again, its ID is removed.
 	marks []mark
+	// origins contains the first message with each origin-id that has notified.
+	origins map[string]*origin
+}
+
+type origin struct {
+	*entry
+	id       string
+	received bool
 }
 
 // remembered returns the marks that the library must still have. A call can
@@ -307,8 +345,9 @@ type entry struct {
 	first time.Time // when the first event with one of the stanzas was raised
 	// done is set if some of its stanzas were accepted or dropped. The others
 	// may follow later, because a quiet time delays messages but not calls.
-	done  bool
-	vague bool // some of its stanzas were dropped, and their class is unknown
+	done     bool
+	rejected bool // the push service has refused some of its stanzas for good
+	vague    bool // some of its stanzas were dropped, and their class is unknown
 }
 
 type mark struct {
@@ -362,6 +401,9 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 		require.Equal(b.t, v.Reason.Notifies(), v.Notify)
 		if !v.Notify {
 			require.Empty(b.t, v.Stanzas)
+			if e, ok := ev.(Offline); ok && e.Stanza.OriginID != "" && v.Reason == ReasonSeen {
+				b.checkSilence(r.origins[e.Stanza.OriginID])
+			}
 			continue
 		}
 		require.True(b.t, b.mayNotify(r), "R12: %s is disabled", r.name)
@@ -376,6 +418,9 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 			}
 		}
 		r.events[b.s.number] = en
+		if e, ok := ev.(StanzaQueued); ok && e.Stanza.OriginID != "" {
+			r.origins[e.Stanza.OriginID] = &origin{entry: en, id: e.Stanza.ID}
+		}
 		for _, st := range v.Stanzas {
 			repeats := b.repeats(r, st, ev)
 			for i := range r.marks {
@@ -387,6 +432,14 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 				mark{id: st, class: classOf(st), event: b.s.number, at: b.s.now, repeats: repeats})
 		}
 	}
+}
+
+// checkSilence checks the evidence for a copy that has not notified a device.
+func (b *book) checkSilence(first *origin) {
+	require.NotNil(b.t, first, "R11: the device was not notified of the first message")
+	justRang := !first.rejected && b.s.now.Sub(first.at) <= time.Minute+time.Second
+	require.True(b.t, first.received || !first.done || justRang,
+		"R11: a copy of %s is silent without evidence", first.id)
 }
 
 // repeats checks that ev may notify r of a stanza (R11), and returns the new
@@ -436,6 +489,9 @@ func (b *book) returned(a *simAccount, ev Event) {
 		r := b.now[id(a.name, s.Bound)]
 		if r == nil { // this event adds the registration
 			continue
+		}
+		for _, o := range r.origins {
+			o.received = o.received || slices.Contains(has, o.id)
 		}
 		// To acknowledge a stanza again, or one that did not notify the device,
 		// is no progress.
@@ -495,9 +551,9 @@ func (b *book) effects(a *simAccount, e *Effects) {
 			require.False(b.t, en.done && en.count == 1,
 				"drop of an event that was already accepted or dropped: %v", d)
 			en.done = true
+			en.rejected = d.Reason == ReasonRejected
 			switch d.Reason {
-			case ReasonRejected, ReasonVeto, ReasonAcknowledged, ReasonRead, ReasonRetracted,
-				ReasonToldAgain:
+			case ReasonVeto, ReasonAcknowledged, ReasonRead, ReasonRetracted, ReasonToldAgain:
 				continue
 			}
 			for i := range r.marks {
@@ -533,7 +589,7 @@ func (b *book) effects(a *simAccount, e *Effects) {
 		switch c.Kind {
 		case ChangeAdded:
 			require.Nil(b.t, r, "%s added twice", name)
-			r = &pages{name: name, events: map[uint64]*entry{}}
+			r = &pages{name: name, events: map[uint64]*entry{}, origins: map[string]*origin{}}
 			b.now[name] = r
 			b.all = append(b.all, r)
 			continue
@@ -700,8 +756,9 @@ func init() { flag.Set("rapid.seed", "1") }
 // TestProperties performs random actions. A device may be notified of a stanza
 // again only when a connection ends, and three times without progress (R11). It
 // may not be notified through a registration that is not enabled (R12). Nothing
-// may be lost. Each registration may have only one publish in flight. The
-// memory must be limited, and the same input must give the same output.
+// may be lost, and a message that is sent again is silent only with evidence.
+// Each registration may have only one publish in flight. The memory must be
+// limited, and the same input must give the same output.
 func TestProperties(t *testing.T) {
 	testenv.Slow(t)
 	rapid.Check(t, func(t *rapid.T) {
