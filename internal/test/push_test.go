@@ -221,6 +221,7 @@ var exportedTypes = []any{
 	new(Offline),
 	new(Outcome), new(Ping), new(Policy), new(PublishIQ), new(PublishMessage), new(PublisherFunc),
 	new(PushDisable), new(PushEnable), new(Reason), new(RegistrationCounts), new(Reply),
+	new(PartialError),
 	new(ReplyError), new(Request), new(Revival), new(Router), new(Rule), new(Service),
 	new(SessionActive), new(SessionClose), new(SessionOpen), new(SessionPresence),
 	new(SessionRestored), new(SessionStatus), new(Stanza),
