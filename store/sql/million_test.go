@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -142,14 +143,19 @@ func (s *bigServer) enableAndSleep(i int) {
 	s.sessions[i] = session
 }
 
+// chatMessage returns a message with the given ID in the archive of an account.
+func chatMessage(account, id string) pushhost.XML {
+	return fmt.Appendf(nil, `<message type="chat" from="romeo@example.net/a" to="%[1]s">`+
+		`<body>Hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="%[2]s"/></message>`,
+		account, id)
+}
+
 // writeToEach archives a message for each account, and waits until all phones
 // have rung. It fails if no further phone rings for a minute.
 func (s *bigServer) writeToEach(id string) {
 	s.rang.Store(0)
 	s.forEach(func(i int) {
-		m := pushhost.XML(fmt.Sprintf(`<message type="chat" from="romeo@example.net/a" to="%[1]s">`+
-			`<body>Hi</body><stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="%[2]s"/></message>`,
-			account(i), id))
+		m := chatMessage(account(i), id)
 		s.host.Message(account(i), id, m)
 		s.sessions[i].ToClient(m)
 	})
@@ -161,5 +167,39 @@ func (s *bigServer) writeToEach(id string) {
 		} else if time.Since(lastRing) > time.Minute {
 			s.Fatalf("%d of %d phones have rung", rang, len(s.sessions))
 		}
+	}
+}
+
+// BenchmarkUnregistered measures a message to an account without push, until
+// the Engine has decided it. The accounts take turns, so the Store's cache has
+// either all of them, or never the next one.
+func BenchmarkUnregistered(b *testing.B) {
+	const registered = 100_000
+	s := &bigServer{TB: b, database: newSQLite(b)}
+	fill(b, s.database, registered)
+	for _, accounts := range []int{10_000, 100_000} {
+		b.Run(fmt.Sprint("accounts=", accounts), func(b *testing.B) {
+			s.start()
+			defer s.stop()
+			names := make([]string, accounts)
+			messages := make([]pushhost.Element, accounts)
+			for i, n := range rand.Perm(registered)[:accounts] {
+				names[i] = account(n) + ".net" // between the registered accounts
+				messages[i] = chatMessage(names[i], "a1")
+			}
+			write := func(i int) {
+				s.host.Message(names[i], "a1", messages[i])
+				if err := s.host.Wait(ctx, names[i]); err != nil {
+					b.Fatal(err)
+				}
+			}
+			for i := range accounts {
+				write(i)
+			}
+			b.ReportAllocs()
+			for i := 0; b.Loop(); i++ {
+				write(i % accounts)
+			}
+		})
 	}
 }
