@@ -165,12 +165,8 @@ func (s *Store) readPage(ctx context.Context, p span, where string, args ...any)
 	query := s.fillTables("SELECT " + columns + " FROM {registrations} WHERE " + inSpan +
 		" AND " + where + " ORDER BY account, service, node")
 	var records []record
-	err := s.retry(ctx, func() error {
-		rows, err := s.db.QueryContext(ctx, query, p.args(args...)...)
-		if err != nil {
-			return err
-		}
-		records, err = scan(rows)
+	err := s.retry(ctx, func() (err error) {
+		records, err = scan(s.db.QueryContext(ctx, query, p.args(args...)...))
 		return err
 	})
 	return records, err
@@ -360,11 +356,7 @@ func (s *Store) Disabled(ctx context.Context, limit int) (rs []push.Registration
 	query := s.fillTables("SELECT " + columns + ` FROM {registrations} WHERE disabled <> 0
 		ORDER BY disabled DESC, account, service, node LIMIT $1`)
 	err = s.retry(ctx, func() error {
-		rows, err := s.db.QueryContext(ctx, query, max(limit, 0))
-		if err != nil {
-			return err
-		}
-		records, err := scan(rows)
+		records, err := scan(s.db.QueryContext(ctx, query, max(limit, 0)))
 		rs = make([]push.Registration, len(records))
 		for i := range records {
 			rs[i] = records[i].Registration

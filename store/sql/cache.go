@@ -25,7 +25,6 @@ type cacheShard struct {
 	// changes counts the calls of forget and forgetAll, so that put ignores
 	// data that was read before a change.
 	changes uint64
-	_       [40]byte // padding to a cache line
 }
 
 type cacheEntry struct {

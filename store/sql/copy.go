@@ -96,12 +96,8 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 	}
 	defer rows.Close()
 	width := strings.Count(columns, ",") + 1
-	insert := func(values int) string {
-		return fmt.Sprintf("INSERT INTO %s (%s) VALUES %s",
-			table, columns, placeholders(values, width))
-	}
 	batchValues := dst.dialect.rowsPerInsert * width
-	insertBatch := insert(batchValues)
+	insertBatch := insertStatement(table, columns, dst.dialect.rowsPerInsert)
 	row := make([]any, width)
 	pointers := make([]any, width)
 	for i := range row {
@@ -125,16 +121,18 @@ func copyTable(ctx context.Context, t *tx, source *sql.Tx, dst, src *Store, tabl
 		return n, err
 	}
 	if len(values) > 0 {
-		_, err = t.exec(ctx, insert(len(values)), values...)
+		_, err = t.exec(ctx, insertStatement(table, columns, len(values)/width), values...)
 	}
 	return n, err
 }
 
-// placeholders returns n parameters in rows of the given width, such as
-// "($1, $2), ($3, $4)".
-func placeholders(n, width int) string {
+// insertStatement returns a statement that inserts the given number of rows.
+// Its parameters have the form "($1, $2), ($3, $4)".
+func insertStatement(table, columns string, rows int) string {
+	width := strings.Count(columns, ",") + 1
 	var b strings.Builder
-	for i := range n {
+	fmt.Fprintf(&b, "INSERT INTO %s (%s) VALUES ", table, columns)
+	for i := range rows * width {
 		switch {
 		case i == 0:
 			b.WriteString("(")

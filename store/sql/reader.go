@@ -2,13 +2,14 @@ package sqlstore
 
 import (
 	"context"
+	"database/sql"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
 )
 
-// This file reads several accounts with one query. Reads that begin while a
-// query is running wait for it, and then share the next one.
+// This file reads several accounts with one query.
 //
 // After a restart, a message to all users makes the Engine read every account.
 // With SQLite, a query costs the process several times as much as a row.
@@ -28,32 +29,21 @@ var selectAccounts = "SELECT " + columns + " FROM {registrations} WHERE account 
 // reader collects reads into groups.
 type reader struct {
 	mu      sync.Mutex // guards the fields below
-	busy    bool       // a query is running
+	busy    bool       // a goroutine of readGroups exists
 	waiting []*group   // oldest first
 }
 
 // group contains accounts that are read with one query.
 type group struct {
 	accounts []any
-	// done is closed when records is set. records is nil if the query has
-	// failed.
-	done    chan struct{}
-	records map[string][]record
+	done     chan struct{} // closed when records and err are set
+	records  []record
+	err      error
 }
 
 // readRecords returns the rows of an account.
-func (s *Store) readRecords(ctx context.Context, account string) ([]record, error) {
-	if s.prepared == nil {
-		return s.readAlone(ctx, account)
-	}
-	g, first := s.reader.join(account)
-	if first {
-		defer func() {
-			if g := s.reader.next(); g != nil {
-				go s.readGroups(g)
-			}
-		}()
-	}
+func (s *Store) readRecords(ctx context.Context, account string) (records []record, err error) {
+	g := s.joinGroup(account)
 	if g == nil {
 		return s.readAlone(ctx, account)
 	}
@@ -62,75 +52,76 @@ func (s *Store) readRecords(ctx context.Context, account string) ([]record, erro
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if g.records == nil { // the error may concern another account, or be transient
+	if len(g.accounts) == 1 {
+		return g.records, g.err
+	}
+	if g.err != nil { // the error may concern another account
 		return s.readAlone(ctx, account)
 	}
-	return g.records[account], nil
+	for i := range g.records {
+		if g.records[i].Account == account {
+			records = append(records, g.records[i])
+		}
+	}
+	return records, nil
 }
 
 // readAlone reads the rows of an account with a query of its own.
-func (s *Store) readAlone(ctx context.Context, account string) (records []record, err error) {
-	err = s.retry(ctx, func() error {
-		rows, err := s.queryAccount(ctx, account)
-		if err != nil {
-			return err
-		}
-		records, err = scan(rows)
-		return err
-	})
-	return records, err
+func (s *Store) readAlone(ctx context.Context, account string) ([]record, error) {
+	return scan(s.db.QueryContext(ctx, s.fillTables(selectAccount), account))
 }
 
-// readGroups reads g, and then the waiting groups.
-func (s *Store) readGroups(g *group) {
-	for ; g != nil; g = s.reader.next() {
-		g.records = s.readGroup(g.accounts)
+// readGroups reads the waiting groups until there are none.
+func (s *Store) readGroups() {
+	for {
+		// A query does not yield the processor. So let the goroutines that are
+		// ready to run join the group first.
+		runtime.Gosched()
+		g := s.reader.next()
+		if g == nil {
+			return
+		}
+		g.records, g.err = scan(s.queryGroup(g.accounts))
 		close(g.done)
 	}
 }
 
-// readGroup returns the rows of some accounts, or nil after an error.
-func (s *Store) readGroup(accounts []any) map[string][]record {
+// queryGroup queries the rows of some accounts.
+func (s *Store) queryGroup(accounts []any) (*sql.Rows, error) {
+	if len(accounts) == 1 {
+		return s.prepared[selectAccount].Query(accounts...)
+	}
 	args := make([]any, groupSize) // the rest is NULL, which matches no row
 	copy(args, accounts)
-	rows, err := s.prepared[selectAccounts].Query(args...)
-	if err != nil {
-		return nil
-	}
-	records, err := scan(rows)
-	if err != nil {
-		return nil
-	}
-	byAccount := make(map[string][]record, len(accounts))
-	for _, r := range records {
-		byAccount[r.Account] = append(byAccount[r.Account], r)
-	}
-	return byAccount
+	return s.prepared[selectAccounts].Query(args...)
 }
 
-// join adds an account to a waiting group, and returns that group. If it
-// returns nil, the caller must make its own query. If first is set, later reads
-// wait for that query, and the caller must call next when it has ended.
-func (r *reader) join(account string) (g *group, first bool) {
+// joinGroup adds an account to a waiting group, and returns that group. If it
+// returns nil, the caller must make its own query.
+func (s *Store) joinGroup(account string) *group {
+	if s.prepared == nil {
+		return nil
+	}
+	r := &s.reader
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.busy {
-		r.busy = true
-		return nil, true
-	}
 	if n := len(r.waiting); n == 0 || len(r.waiting[n-1].accounts) == groupSize {
 		if n == maxGroups {
-			return nil, false
+			return nil
 		}
 		r.waiting = append(r.waiting, &group{done: make(chan struct{})})
 	}
-	g = r.waiting[len(r.waiting)-1]
+	if !r.busy {
+		r.busy = true
+		go s.readGroups()
+	}
+	g := r.waiting[len(r.waiting)-1]
 	g.accounts = append(g.accounts, account)
-	return g, false
+	return g
 }
 
-// next is called when a query has ended. It returns the group that the caller
-// must read now, or nil.
+// next removes the oldest waiting group and returns it. If it returns nil,
+// readGroups must end.
 func (r *reader) next() *group {
 	r.mu.Lock()
 	defer r.mu.Unlock()

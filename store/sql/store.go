@@ -285,7 +285,11 @@ func (s *Store) readAccount(ctx context.Context,
 	s.queries.Add(1)
 	ticket := s.cache.ticket(account)
 	read := time.Now()
-	records, err := s.readRecords(ctx, account)
+	var records []record
+	err = s.retry(ctx, func() (err error) {
+		records, err = s.readRecords(ctx, account)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -297,13 +301,6 @@ func (s *Store) readAccount(ctx context.Context,
 	return rs, nil
 }
 
-func (s *Store) queryAccount(ctx context.Context, account string) (*sql.Rows, error) {
-	if stmt := s.prepared[selectAccount]; stmt != nil {
-		return stmt.QueryContext(ctx, account)
-	}
-	return s.db.QueryContext(ctx, s.fillTables(selectAccount), account)
-}
-
 // record is a row of the table of registrations. Its Options and Wishes are
 // only in secrets.
 type record struct {
@@ -311,67 +308,45 @@ type record struct {
 	secrets
 }
 
-// column is a column of the table of registrations. value points to its value
-// in a record.
-type column struct {
-	name  string
-	value any
-}
-
-// columns returns the columns, beginning with the primary key. A new column
-// needs a line here, and a migration for each dialect.
-func (r *record) columns() []column {
-	return []column{
-		{"account", &r.Account}, {"service", &r.Service}, {"node", &r.Node},
-		{"options", &r.options}, {"wishes", &r.wishes}, {"key_id", &r.keyID},
-		{"client", &r.Client}, {"enabled", (*nanoTime)(&r.Enabled)},
-		{"errors", &r.Health.Errors}, {"refusals", &r.Health.Refusals},
-		{"failing", (*nanoTime)(&r.Health.Failing)},
-		{"succeeded", (*nanoTime)(&r.Health.Succeeded)},
-		{"disabled", (*nanoTime)(&r.Health.Disabled)},
-		{"cause", &r.Health.Cause},
-	}
-}
-
-// values returns pointers to the values of the columns. They are the arguments
-// for reading or writing a row.
-func (r *record) values() []any {
-	columns := r.columns()
-	values := make([]any, len(columns))
-	for i, c := range columns {
-		values[i] = c.value
-	}
-	return values
-}
-
-var (
-	columns       = joinColumns("%[1]s")
-	selectAccount = "SELECT " + columns + " FROM {registrations} WHERE account = $1"
-	upsert        = "INSERT INTO {registrations} (" + columns + ") VALUES (" +
-		joinColumns("$%[2]d") +
-		") ON CONFLICT (account, service, node) DO UPDATE SET " +
-		joinColumns("%[1]s = excluded.%[1]s")
+// These are the columns of the table of registrations. A new column also needs
+// an element in record.values, and a migration for each dialect.
+const (
+	columns     = "account, service, node, " + dataColumns
+	dataColumns = "options, wishes, key_id, client, enabled, " +
+		"errors, refusals, failing, succeeded, disabled, cause"
 )
 
-// joinColumns formats each column with its name and its number.
-func joinColumns(format string) string {
-	var list []string
-	for i, c := range new(record).columns() {
-		list = append(list, fmt.Sprintf(format, c.name, i+1))
+// values returns pointers to the values of the columns, in their order. They
+// are the arguments for reading or writing a row.
+func (r *record) values() []any {
+	h := &r.Health
+	return []any{
+		&r.Account, &r.Service, &r.Node,
+		&r.options, &r.wishes, &r.keyID, &r.Client, (*nanoTime)(&r.Enabled),
+		&h.Errors, &h.Refusals,
+		(*nanoTime)(&h.Failing), (*nanoTime)(&h.Succeeded), (*nanoTime)(&h.Disabled), &h.Cause,
 	}
-	return strings.Join(list, ", ")
 }
 
-// scan reads all rows and closes them.
-func scan(rows *sql.Rows) (records []record, err error) {
+const selectAccount = "SELECT " + columns + " FROM {registrations} WHERE account = $1"
+
+var upsert = insertStatement("{registrations}", columns, 1) +
+	" ON CONFLICT (account, service, node) DO UPDATE SET (" + dataColumns + ") = " +
+	"(excluded." + strings.ReplaceAll(dataColumns, ", ", ", excluded.") + ")"
+
+// scan reads all rows of a query and closes them. It takes both results of the
+// query.
+func scan(rows *sql.Rows, err error) ([]record, error) {
+	if err != nil {
+		return nil, err
+	}
 	defer rows.Close()
-	var r record
-	values := r.values()
+	var records []record
 	for rows.Next() {
-		if err := rows.Scan(values...); err != nil {
+		records = append(records, record{})
+		if err := rows.Scan(records[len(records)-1].values()...); err != nil {
 			return nil, err
 		}
-		records = append(records, r)
 	}
 	return records, rows.Err()
 }
@@ -440,11 +415,7 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 	}
 	defer s.cache.forget(r.Account) // even after an error, because the change may have been made
 	err = s.write(ctx, r.Account, func(ctx context.Context, t *tx) error {
-		rows, err := t.query(ctx, selectAccount, r.Account)
-		if err != nil {
-			return err
-		}
-		records, err := scan(rows)
+		records, err := scan(t.query(ctx, selectAccount, r.Account))
 		if err != nil {
 			return err
 		}

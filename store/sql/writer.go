@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -151,6 +152,9 @@ func (w *writer) start() {
 
 func (w *writer) run(b *batch) {
 	w.commit(b)
+	// The callers of b often have further changes. Let them run first, so that
+	// these changes share the next commit.
+	runtime.Gosched()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, j := range b.jobs {

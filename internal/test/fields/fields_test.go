@@ -57,7 +57,7 @@ Health        healthUpdate.add
 Health        cluster/jetstream:storeWithHealth
 Health        store/sql:Store.Revive Succeeded
 Health        store/sql:Store.Update
-Health        store/sql:record.columns
+Health        store/sql:record.values
 Health        trace:Reader.account
 Health        trace:Writer.Account
 Health        trace:sameHealth
