@@ -266,15 +266,14 @@ func TestStore(t *testing.T) {
 		d = d.fast()
 		for name, o := range map[string]sqlstore.Options{
 			"cached":    {},
-			"uncached":  {CacheSize: -1},
-			"encrypted": {CacheSize: -1, Keys: keyring("k1", "k1")},
+			"uncached":  {CacheSize: -1, Owner: "a"},
+			"encrypted": {CacheSize: -1, Owner: "b", Keys: keyring("k1", "k1")},
 		} {
 			if name == "uncached" && testing.Short() {
 				continue // the Store with encryption has no cache either
 			}
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				o.Owner = name
 				s := d.open(t, &o)
 				pushtest.Store(t, func(t *testing.T) push.Store { return s })
 				pushtest.Keeper(t, func(t *testing.T) push.Keeper { return s })

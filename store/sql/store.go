@@ -87,7 +87,8 @@ type Options struct {
 	// Owner identifies this process among those that share the database. Owner
 	// must be the same after a restart, so that the process gets back the
 	// pending notifications that it has stored (push.Keeper). Owner can be
-	// empty if only one process uses the database.
+	// empty if only one process uses the database. If it is set, the Store
+	// writes each enable, even if only its time is new.
 	Owner string
 	// Corrupt is called for each row that cannot be read, possibly from several
 	// goroutines. The Store waits at most a second for each call. If nil, such
@@ -393,7 +394,7 @@ func (t *nanoTime) Scan(value any) error {
 }
 
 // Enable implements push.Store. If nothing changes, it does not write to the
-// database.
+// database, unless Options.Owner is set.
 func (s *Store) Enable(ctx context.Context, r push.Registration,
 	limit int) (before []push.Registration, err error) {
 	if n := len(r.Account) + len(r.Service) + len(r.Node); n > MaxKey {
@@ -409,7 +410,7 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 	if err != nil {
 		return nil, fmt.Errorf("sqlstore: enable %s: %w", r.Account, err)
 	}
-	if _, write, evicted := push.Enroll(before, r, limit); !write && len(evicted) == 0 {
+	if _, write, evicted := s.enroll(before, r, limit); !write && len(evicted) == 0 {
 		s.unchanged.Add(1)
 		return before, nil
 	}
@@ -420,7 +421,7 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 			return err
 		}
 		before, _ = s.decrypt(records) // s.readAccount has reported unreadable rows
-		stored, write, evicted := push.Enroll(before, r, limit)
+		stored, write, evicted := s.enroll(before, r, limit)
 		if write {
 			record := record{Registration: stored}
 			if record.secrets, err = s.sealer.sealSecrets(&stored); err != nil {
@@ -441,6 +442,18 @@ func (s *Store) Enable(ctx context.Context, r push.Registration,
 		return nil, fmt.Errorf("sqlstore: enable %s: %w", r.Account, err)
 	}
 	return before, nil
+}
+
+// enroll is like push.Enroll. But if other processes share the database, they
+// must learn the time of each enable; see push.Store.
+func (s *Store) enroll(before []push.Registration, r push.Registration,
+	limit int) (stored push.Registration, write bool, evicted []push.Key) {
+	stored, write, evicted = push.Enroll(before, r, limit)
+	if s.options.Owner != "" && r.Enabled.After(stored.Enabled) {
+		stored.Enabled = r.Enabled
+		write = true
+	}
+	return stored, write, evicted
 }
 
 const (

@@ -307,6 +307,21 @@ func TestUnchangedEnables(t *testing.T) {
 	})
 }
 
+// TestSharedEnable checks that other processes learn the time of an enable that
+// changes nothing else.
+func TestSharedEnable(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		s := d.open(t, &sqlstore.Options{Owner: "a"})
+		mustEnable(t, s, registration(account(0), "n1", 0), 5)
+		again := registration(account(0), "n1", time.Second)
+		mustEnable(t, s, again, 5)
+		got := mustList(t, d.open(t, &sqlstore.Options{Owner: "b"}), account(0))
+		if len(got) != 1 || !got[0].Enabled.Equal(again.Enabled) {
+			t.Errorf("got %+v, want one that was enabled at %v", got, again.Enabled)
+		}
+	})
+}
+
 // TestRemoveWithoutKey uses a process that lacks a key, and has cached an
 // account before another process added a registration. Registrations that it
 // removes must remain removed.
