@@ -9,12 +9,11 @@ import (
 // frequentStatements are prepared by Open if the database is SQLite. Preparing
 // a statement costs SQLite several times as much as running it.
 var frequentStatements = []string{
-	selectAccount, selectAccounts, sqliteDialect.lockAccounts, upsert,
-	updateSucceeded, updateErrors, upsertKept, deleteKept,
+	selectAccount, selectAccounts, upsert, updateSucceeded, updateErrors, upsertKept, deleteKept,
 }
 
-// tx is a transaction with its connection. Its unexported methods take
-// statements with placeholders for the names of tables.
+// tx is a transaction with its connection. Its own methods replace the
+// placeholders for tables in a statement. The methods of sql.Tx do not.
 type tx struct {
 	*sql.Tx
 	s    *Store
@@ -81,6 +80,7 @@ func rowsAffected(result sql.Result, err error) (int, error) {
 	return int(n), err
 }
 
+// prepare returns the prepared form of query for this transaction.
 func (t *tx) prepare(ctx context.Context, query string) (stmt *sql.Stmt, err error) {
 	if stmt := t.prepared[query]; stmt != nil {
 		return stmt, nil
@@ -98,7 +98,7 @@ func (t *tx) prepare(ctx context.Context, query string) (stmt *sql.Stmt, err err
 // nodes. It returns the number of changed rows.
 func (t *tx) change(ctx context.Context, query string, args ...any) (int, error) {
 	if t.s.dialect.notifyFormat == "" {
-		return t.exec(ctx, query, args...) // RETURNING would double SQLite's work
+		return t.exec(ctx, query, args...) // RETURNING is expensive in SQLite
 	}
 	changed, err := t.changeAndList(ctx, query, args...)
 	return len(changed), err

@@ -392,7 +392,8 @@ func (w *writer) retryLater(jobs []*job, err error) {
 func (s *Store) lockAccounts(ctx context.Context, t *tx,
 	jobs []*job) (taken map[string]bool, err error) {
 	if !s.dialect.locksAccounts {
-		_, err := t.exec(ctx, s.dialect.lockAccounts)
+		// Unlike t.exec, this call stops waiting for the lock when ctx ends.
+		_, err := t.ExecContext(ctx, s.fillTables(s.dialect.lockAccounts))
 		return nil, err
 	}
 	return s.tryLockAccounts(ctx, t.query, jobs)
