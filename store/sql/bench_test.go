@@ -1,7 +1,6 @@
 package sqlstore_test
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -268,76 +267,6 @@ func BenchmarkStore(b *testing.B) {
 		b.Run("call=Enable/changed=true/goroutines=64/encrypted=true", func(b *testing.B) {
 			latencies(b, 64, enable(sealed, true))
 		})
-	})
-}
-
-// BenchmarkBurst raises 10,000 offline events at once in each iteration. Each
-// has a different account, which no Engine has in memory.
-func BenchmarkBurst(b *testing.B) {
-	const events, goroutines = 10_000, 8
-	benchmarkDatabases(b, func(b *testing.B, d database, n int) {
-		for _, registered := range []bool{true, false} {
-			for _, cached := range []bool{false, true} {
-				b.Run(fmt.Sprintf("events=%d/registered=%v/cached=%v", events, registered, cached),
-					func(b *testing.B) {
-						o := &sqlstore.Options{}
-						var took time.Duration
-						var queries, count uint64
-						for b.Loop() {
-							b.StopTimer()
-							e := newNode(b, d, o, 5)
-							first := rand.IntN(max(1, n-events))
-							name := func(i int) string {
-								if registered {
-									return account(first + i)
-								}
-								return account(i) + ".net"
-							}
-							if cached {
-								for i := range events {
-									mustList(b, e.store, name(i))
-								}
-							}
-							before := e.store.Stats().Queries
-							b.StartTimer()
-							begin := time.Now()
-							var wg sync.WaitGroup
-							for g := range goroutines {
-								wg.Go(func() {
-									for i := g; i < events; i += goroutines {
-										a := name(i)
-										st := push.Stanza{
-											ID: "m", Kind: push.KindMessage,
-											From: "romeo@example.com/x", To: a,
-											Class: push.ClassImportant,
-										}
-										dec, err := e.Handle(context.Background(),
-											push.Offline{Account: a, Stanza: st})
-										if err != nil || (len(dec.Verdicts) == 1 &&
-											dec.Verdicts[0].Notify) != registered {
-											b.Error(err, dec)
-											return
-										}
-									}
-								})
-							}
-							wg.Wait()
-							took += time.Since(begin)
-							queries += e.store.Stats().Queries - before
-							count += events
-							b.StopTimer()
-							if registered {
-								for range events {
-									<-e.sent
-								}
-							}
-							b.StartTimer()
-						}
-						b.ReportMetric(float64(count)/took.Seconds(), "events/s")
-						b.ReportMetric(float64(queries)/float64(count), "queries/event")
-					})
-			}
-		}
 	})
 }
 
