@@ -1,8 +1,11 @@
-// A host of ef830c8 that uses every package, as an outsider's program would: it
-// may never change, for such programs are what must keep working. It prints
-// what others rely on besides the API: names of metrics and their labels, the
-// inspector's routes and fields. .ci/hosts runs it, and looks for each line
-// that it printed then.
+// A host of ef830c8 that uses every package, as an outsider's program would. It
+// may only use the API of that commit, because such programs must keep working.
+// It prints what others rely on besides the API: names of metrics and their
+// labels, the inspector's routes and fields. .ci/hosts runs it, and looks for
+// each line that it printed then.
+//
+// The names depend on what has happened. So the program waits for the results
+// of each event before it raises the next one.
 package main
 
 import (
@@ -42,8 +45,8 @@ import (
 
 const juliet = "juliet@example.com"
 
-// answers is how many publishes were answered.
-var answers atomic.Int32
+// publishes is how many notifications were sent.
+var publishes atomic.Int32
 
 // inCluster is set when the node takes its turn.
 var inCluster atomic.Bool
@@ -89,13 +92,10 @@ func main() {
 		id, _, _ = strings.Cut(id, `"`)
 		reply := `<iq type="result" from="` + to + `" to="example.com" id="` + id + `"/>`
 		// A device that is gone stays gone, also for the try after its login.
-		if answers.Load() >= 2 && !inCluster.Load() {
+		if publishes.Add(1) > 2 && !inCluster.Load() {
 			reply = `<iq type="error" from="` + to + `" to="example.com" id="` + id + `"><error type="cancel"><item-not-found xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></iq>`
 		}
-		go func() {
-			router.HandleReply([]byte(reply))
-			answers.Add(1)
-		}()
+		go router.HandleReply([]byte(reply))
 		return nil
 	}
 	engine := must(push.New(push.Config{
@@ -125,13 +125,7 @@ func main() {
 		mellium.HandleAffiliations(mellium.AffiliationHandler{Engine: engine}))
 
 	live(ctx, engine)
-	for range 500 {
-		time.Sleep(10 * time.Millisecond)
-		if must(store.Count(ctx)).Disabled > 0 {
-			break
-		}
-	}
-	time.Sleep(200 * time.Millisecond) // the last try
+	await("a device is disabled in the store", func() bool { return must(store.Count(ctx)).Disabled > 0 })
 	inCluster.Store(true)
 	live(ctx, node)
 	if a.advised.Load() == 0 {
@@ -140,15 +134,15 @@ func main() {
 
 	var lines []string
 	say := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
-	for range 3000 { // registrations are counted in the background
-		isCounted := false
+	await("the history has a message", func() bool { return len(history.Explain("m2")) > 0 })
+	await("the registrations are counted", func() bool {
 		for _, f := range must(registry.Gather()) {
-			isCounted = isCounted || f.GetName() == "push_registrations"
+			if f.GetName() == "push_registrations" {
+				return true
+			}
 		}
-		if time.Sleep(10 * time.Millisecond); len(history.Explain("m2")) > 0 && isCounted {
-			break
-		}
-	}
+		return false
+	})
 	for _, f := range must(registry.Gather()) {
 		labels := ""
 		for _, l := range f.GetMetric()[0].GetLabel() {
@@ -201,9 +195,33 @@ func main() {
 	}
 }
 
+// await waits until done returns true, and ends the program if it never does.
+func await(what string, done func() bool) {
+	for end := time.Now().Add(5 * time.Minute); !done(); time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			panic("waited in vain until " + what)
+		}
+	}
+}
+
+// handler is an Engine or a Node.
+type handler interface {
+	push.EventHandler
+	Inspect(context.Context, string) (push.AccountStatus, error)
+}
+
 // live has every event happen.
-func live(ctx context.Context, h push.EventHandler) {
-	do := func(ev push.Event) push.Decision { return must(h.Handle(ctx, ev)) }
+func live(ctx context.Context, h handler) {
+	isBusy := func(r push.RegistrationStatus) bool {
+		return r.InFlight || r.Waiting > 0 && time.Until(r.NextTry) < time.Second/10
+	}
+	do := func(ev push.Event) push.Decision {
+		d := must(h.Handle(ctx, ev))
+		await("the notifications of "+ev.Name()+" are answered", func() bool {
+			return !slices.ContainsFunc(must(h.Inspect(ctx, juliet)).Registrations, isBusy)
+		})
+		return d
+	}
 	message := func(id, from string) push.Stanza {
 		return must(push.ParseStanza(id, []byte(`<message from="`+from+`" to="`+juliet+`" id="c-`+id+`" type="chat"><body>Art thou not Romeo?</body></message>`)))
 	}
@@ -219,13 +237,11 @@ func live(ctx context.Context, h push.EventHandler) {
 	do(push.SessionPresence{Session: laptop, Away: true})
 	do(push.AckDelayed{Session: phone, Stanzas: []push.Stanza{message("m1", "romeo@example.net/orchard")}})
 	do(push.HibernationStart{Session: phone})
-	before := answers.Load()
+	before := publishes.Load()
 	if d := do(push.StanzaQueued{Session: phone, Stanza: message("m2", "romeo@example.net/orchard")}); !slices.ContainsFunc(d.Verdicts, func(v push.Verdict) bool { return v.Notify }) {
 		panic(fmt.Sprintf("not notified: %+v", d))
 	}
-	for answers.Load() == before {
-		time.Sleep(time.Millisecond)
-	}
+	await("a message is published", func() bool { return publishes.Load() > before })
 	do(push.ArchiveAdded{Account: juliet, Stanza: message("m3", "nurse@example.com")})
 	do(push.Offline{Account: juliet, Stanza: message("vetoed", "paris@example.net")})
 	do(push.Groupchat{Account: juliet, Stanza: must(push.ParseStanza("g1", []byte(`<message from="ball@rooms.example.com/Tybalt" to="`+juliet+`" type="groupchat"><body>Juliet: hi</body></message>`)))})
