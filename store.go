@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"iter"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -15,8 +13,6 @@ import (
 
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/names"
-	"github.com/xmpp-push/push/internal/packed"
-	"github.com/xmpp-push/push/wishes"
 )
 
 // This file contains the interface Store, and its implementation in memory.
@@ -228,123 +224,107 @@ var (
 // clients do that only when the user opens the app. Use a MemoryStore in tests,
 // or if all clients enable push on every connect.
 //
-// Its methods do not fail and do not wait. A MemoryStore is safe for
-// simultaneous use. The zero value is ready to use.
+// Its methods do not fail, and wait only for each other. A MemoryStore is safe
+// for simultaneous use. The zero value is ready to use.
 type MemoryStore struct {
-	shards [256]memoryShard
-
-	keptMu sync.Mutex
-	kept   map[string][]byte
-}
-
-// memoryShard holds the registrations of some accounts, encoded by pack.
-type memoryShard struct {
+	// mu guards the fields below.
 	mu       sync.RWMutex
-	accounts names.Map[string]
-	_        [24]byte // padding to a cache line
+	accounts names.Map[[]Registration] // each slice is ordered by key
+	kept     map[string][]byte
 }
 
 // NewMemoryStore returns an empty MemoryStore.
 func NewMemoryStore() *MemoryStore { return new(MemoryStore) }
 
-func (s *MemoryStore) shard(hash uint64) *memoryShard {
-	return &s.shards[hash%uint64(len(s.shards))]
-}
-
 // List implements Store. It returns registrations in the order of their keys.
 func (s *MemoryStore) List(_ context.Context, account string) ([]Registration, error) {
-	hash := names.Hash(account)
-	sh := s.shard(hash)
-	if sh.accounts.Lacks(hash) {
+	// Most accounts have no registration. Their events need not take the lock.
+	if s.accounts.Lacks(names.Hash(account)) {
 		return nil, nil
 	}
-	sh.mu.RLock()
-	packed := sh.accounts.Get(account)
-	sh.mu.RUnlock()
-	if packed == "" {
-		return nil, nil
-	}
-	return unpack(account, packed), nil
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return cloneRegistrations(s.accounts.Get(account)), nil
 }
 
 // Enable implements Store.
 func (s *MemoryStore) Enable(_ context.Context, r Registration, limit int) ([]Registration, error) {
-	sh := s.shard(names.Hash(r.Account))
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	before := unpack(r.Account, sh.accounts.Get(r.Account))
+	r.Account = strings.Clone(r.Account) // the copy does not keep a whole stanza in memory
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before := s.accounts.Get(r.Account)
 	stored, _, evicted := Enroll(before, r, limit)
-	stored.Enabled = r.Enabled // several Engines can share s
-	rs := slices.Clone(before)
-	if i, ok := findRegistration(rs, r.Key); ok {
-		rs[i] = stored
-	} else {
-		rs = slices.Insert(rs, i, stored)
+	stored.Enabled = r.Enabled.UTC() // several Engines can share s
+	rs := []Registration{stored}
+	for _, o := range before {
+		if o.Key != r.Key {
+			rs = append(rs, o)
+		}
 	}
-	rs = slices.DeleteFunc(rs, func(r Registration) bool { return slices.Contains(evicted, r.Key) })
-	sh.set(r.Account, rs)
+	rs = slices.DeleteFunc(rs, func(o Registration) bool { return slices.Contains(evicted, o.Key) })
+	slices.SortFunc(rs, func(a, b Registration) int { return a.Key.Compare(b.Key) })
+	s.set(r.Account, rs)
 	return before, nil
 }
 
 // Remove implements Store.
-func (s *MemoryStore) Remove(ctx context.Context, account string, k Key) ([]Key, error) {
+func (s *MemoryStore) Remove(_ context.Context, account string, k Key) ([]Key, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if k.Service == "" {
-		_ = s.Keep(ctx, account, nil) // the error is always nil
+		delete(s.kept, account)
 	}
-	sh := s.shard(names.Hash(account))
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
 	var removed []Key
-	rs := slices.DeleteFunc(unpack(account, sh.accounts.Get(account)), func(r Registration) bool {
+	var rest []Registration
+	for _, r := range s.accounts.Get(account) {
 		if k.Names(r.Key) {
 			removed = append(removed, r.Key)
-			return true
+		} else {
+			rest = append(rest, r)
 		}
-		return false
-	})
-	sh.set(account, rs)
+	}
+	s.set(account, rest)
 	return removed, nil
 }
 
 // Update implements Store.
 func (s *MemoryStore) Update(_ context.Context, account string, k Key, u Update) error {
-	sh := s.shard(names.Hash(account))
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	rs := unpack(account, sh.accounts.Get(account))
-	i, ok := findRegistration(rs, k)
-	if !ok {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rs := s.accounts.Get(account)
+	i := slices.IndexFunc(rs, func(r Registration) bool { return r.Key == k })
+	if i < 0 {
 		return ErrNotRegistered
 	}
 	rs[i].Health = u.Apply(rs[i].Health)
-	sh.set(account, rs)
 	return nil
 }
 
-// set replaces the registrations of an account. sh.mu must be held.
-func (sh *memoryShard) set(account string, rs []Registration) {
+// set replaces the registrations of an account by a copy of rs. s.mu must be
+// held.
+func (s *MemoryStore) set(account string, rs []Registration) {
 	if len(rs) == 0 {
-		sh.accounts.Delete(account)
+		s.accounts.Delete(account)
 		return
 	}
-	if sh.accounts.Get(account) == "" {
-		account = strings.Clone(account) // the copy does not keep a whole stanza in memory
-	}
-	sh.accounts.Set(account, pack(rs))
+	s.accounts.Set(rs[0].Account, cloneRegistrations(rs))
 }
 
-// findRegistration returns the index of the registration with key k, or the
-// index at which to insert it.
-func findRegistration(rs []Registration, k Key) (int, bool) {
-	compare := func(r Registration, k Key) int { return r.Key.Compare(k) }
-	return slices.BinarySearchFunc(rs, k, compare)
+// cloneRegistrations returns a deep copy of rs. It shares only the Wishes,
+// which nobody may modify.
+func cloneRegistrations(rs []Registration) []Registration {
+	rs = slices.Clone(rs)
+	for i, r := range rs {
+		rs[i].Options = cloneFields(r.Options)
+	}
+	return rs
 }
 
 // Keep implements Keeper. The state is available to a later Engine in the same
 // process.
 func (s *MemoryStore) Keep(_ context.Context, account string, state []byte) error {
-	s.keptMu.Lock()
-	defer s.keptMu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if state == nil {
 		delete(s.kept, account)
 		return nil
@@ -359,9 +339,9 @@ func (s *MemoryStore) Keep(_ context.Context, account string, state []byte) erro
 // Kept implements Keeper. It returns accounts in alphabetical order.
 func (s *MemoryStore) Kept(context.Context) iter.Seq2[Kept, error] {
 	return func(yield func(Kept, error) bool) {
-		s.keptMu.Lock()
+		s.mu.Lock()
 		all := maps.Clone(s.kept)
-		s.keptMu.Unlock()
+		s.mu.Unlock()
 		for _, account := range slices.Sorted(maps.Keys(all)) {
 			if !yield(Kept{account, bytes.Clone(all[account])}, nil) {
 				return
@@ -376,53 +356,42 @@ func (s *MemoryStore) Cached(account string) (rs []Registration, ok bool) {
 	return rs, true
 }
 
-// forEach calls f for all registrations. It returns the error of ctx if ctx
-// ends first.
+// forEach calls f for all registrations, unless ctx has ended.
 func (s *MemoryStore) forEach(ctx context.Context, f func(Registration)) error {
-	for i := range s.shards {
-		if err := contextOrBackground(ctx).Err(); err != nil {
-			return err
+	if err := contextOrBackground(ctx).Err(); err != nil {
+		return err
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, rs := range s.accounts.All() {
+		for _, r := range rs {
+			f(r)
 		}
-		sh := &s.shards[i]
-		sh.mu.RLock()
-		for account, packed := range sh.accounts.All() {
-			for _, r := range unpack(account, packed) {
-				f(r)
-			}
-		}
-		sh.mu.RUnlock()
 	}
 	return nil
 }
 
 // Count returns the number of registrations by state. It reads all of them.
 func (s *MemoryStore) Count(ctx context.Context) (c RegistrationCounts, err error) {
-	if err := s.forEach(ctx, func(r Registration) { c.Add(r.Health) }); err != nil {
-		return RegistrationCounts{}, err
-	}
-	return c, nil
+	err = s.forEach(ctx, func(r Registration) { c.Add(r.Health) })
+	return c, err
 }
 
-// Revive implements Reviver.
+// Revive implements Reviver. It reads all registrations.
 func (s *MemoryStore) Revive(_ context.Context, r Revival) (accounts []string, err error) {
-	for i := range s.shards {
-		sh := &s.shards[i]
-		sh.mu.Lock()
-		for account, packed := range sh.accounts.All() {
-			rs := unpack(account, packed)
-			found := false
-			for i := range rs {
-				if r.Chooses(rs[i].Key, rs[i].Health) {
-					rs[i].Health = Health{Succeeded: rs[i].Health.Succeeded}
-					found = true
-				}
-			}
-			if found {
-				accounts = append(accounts, account)
-				sh.accounts.Set(account, pack(rs))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for account, rs := range s.accounts.All() {
+		found := false
+		for i := range rs {
+			if r.Chooses(rs[i].Key, rs[i].Health) {
+				rs[i].Health = Health{Succeeded: rs[i].Health.Succeeded}
+				found = true
 			}
 		}
-		sh.mu.Unlock()
+		if found {
+			accounts = append(accounts, account)
+		}
 	}
 	return accounts, nil
 }
@@ -441,139 +410,5 @@ func (s *MemoryStore) Disabled(ctx context.Context, limit int) (all []Registrati
 		return cmp.Or(b.Health.Disabled.Compare(a.Health.Disabled),
 			strings.Compare(a.Account, b.Account), a.Key.Compare(b.Key))
 	})
-	return all[:min(len(all), max(limit, 0))], nil
-}
-
-// This part encodes the registrations in a MemoryStore.
-
-// pack encodes the registrations of one account, to save memory. The strings
-// that unpack returns are parts of the encoded string. So unpack makes only
-// three allocations, even for many registrations.
-func pack(rs []Registration) string {
-	fields, values := 0, 0
-	for i := range rs {
-		fields += len(rs[i].Options)
-		for _, f := range rs[i].Options {
-			values += len(f.Values)
-		}
-	}
-	b := make([]byte, 0, 256)
-	b = packed.AppendInts(b, len(rs), fields, values)
-	for i := range rs {
-		r := &rs[i]
-		b = packed.AppendStrings(b, r.Service, r.Node, r.Client)
-		b = appendHealth(appendTime(b, r.Enabled), &r.Health)
-		if r.Wishes == nil {
-			b = packed.AppendInts(b, 0)
-		} else {
-			encoded, _ := r.Wishes.AppendBinary(nil) // the error is always nil
-			b = append(packed.AppendInts(b, len(encoded)), encoded...)
-		}
-		if r.Options == nil {
-			b = packed.AppendInts(b, 0)
-			continue
-		}
-		b = packed.AppendInts(b, len(r.Options)+1)
-		for _, f := range r.Options {
-			b = packed.AppendStrings(b, f.Var, f.Type)
-			b = packed.AppendInts(b, len(f.Values))
-			b = packed.AppendStrings(b, f.Values...)
-		}
-	}
-	return string(b)
-}
-
-// unpack is the inverse of pack.
-func unpack(account, all string) []Registration {
-	if all == "" {
-		return nil
-	}
-	u := packed.Decoder{Rest: all}
-	rs := make([]Registration, u.Int())
-	fields := make([]Field, u.Int())
-	values := make([]string, u.Int())
-	for i := range rs {
-		r := &rs[i]
-		r.Account = account
-		r.Service = u.String()
-		r.Node = u.String()
-		r.Client = u.String()
-		r.Enabled = readTime(&u)
-		readHealth(&u, &r.Health)
-		if encoded := u.String(); encoded != "" {
-			r.Wishes = new(wishes.Wishes)
-			if err := r.Wishes.UnmarshalBinary([]byte(encoded)); err != nil {
-				panic(err) // pack has written invalid data
-			}
-		}
-		n := u.Int() - 1
-		if n < 0 {
-			continue
-		}
-		r.Options, fields = fields[:n:n], fields[n:]
-		for j := range r.Options {
-			f := &r.Options[j]
-			f.Var = u.String()
-			f.Type = u.String()
-			n := u.Int()
-			f.Values, values = values[:n:n], values[n:]
-			for k := range f.Values {
-				f.Values[k] = u.String()
-			}
-		}
-	}
-	return rs
-}
-
-// yearOne is the zero time in Unix seconds.
-const yearOne = -62135596800
-
-// appendHealth appends h in the format that readHealth reads. Usually only
-// h.Succeeded is set. Otherwise appendHealth finds the fields by reflection, so
-// that a new field needs no change here.
-func appendHealth(b []byte, h *Health) []byte {
-	if *h == (Health{Succeeded: h.Succeeded}) {
-		return appendTime(append(b, 0), h.Succeeded)
-	}
-	b = append(b, 1)
-	v := reflect.ValueOf(h).Elem()
-	for i := range v.NumField() {
-		switch f := v.Field(i); {
-		case f.CanInt():
-			b = binary.AppendVarint(b, f.Int())
-		case f.Kind() == reflect.String:
-			b = packed.AppendStrings(b, f.String())
-		default: // another type needs a case here and in readHealth
-			b = appendTime(b, *f.Addr().Interface().(*time.Time))
-		}
-	}
-	return b
-}
-
-func readHealth(u *packed.Decoder, h *Health) {
-	if u.Int() == 0 {
-		h.Succeeded = readTime(u)
-		return
-	}
-	v := reflect.ValueOf(h).Elem()
-	for i := range v.NumField() {
-		switch f := v.Field(i); {
-		case f.CanInt():
-			f.SetInt(u.Signed())
-		case f.Kind() == reflect.String:
-			f.SetString(u.String())
-		default:
-			*f.Addr().Interface().(*time.Time) = readTime(u)
-		}
-	}
-}
-
-// appendTime appends t in the format that readTime reads.
-func appendTime(b []byte, t time.Time) []byte {
-	b = binary.AppendUvarint(b, uint64(t.Unix()-yearOne))
-	return binary.AppendUvarint(b, uint64(t.Nanosecond()))
-}
-
-func readTime(u *packed.Decoder) time.Time {
-	return time.Unix(int64(u.Uint64())+yearOne, int64(u.Uint64())).UTC()
+	return cloneRegistrations(all[:min(len(all), max(limit, 0))]), nil
 }

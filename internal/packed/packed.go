@@ -41,13 +41,8 @@ func (d *Decoder) Byte() byte {
 
 // Uint reads a number of up to 63 bits. Such a number stays positive when it is
 // converted to int.
-func (d *Decoder) Uint() uint64 { return d.bits(63) }
-
-// Uint64 reads a number of up to 64 bits.
-func (d *Decoder) Uint64() uint64 { return d.bits(64) }
-
-func (d *Decoder) bits(most int) (n uint64) {
-	for shift := 0; shift < most; shift += 7 {
+func (d *Decoder) Uint() (n uint64) {
+	for shift := 0; shift < 63; shift += 7 {
 		c := d.Byte()
 		n |= uint64(c&0x7f) << shift
 		if c < 0x80 {
@@ -60,12 +55,6 @@ func (d *Decoder) bits(most int) (n uint64) {
 
 // Int reads a number.
 func (d *Decoder) Int() int { return int(d.Uint()) }
-
-// Signed reads a number that binary.AppendVarint has written.
-func (d *Decoder) Signed() int64 {
-	n := d.Uint64()
-	return int64(n>>1) ^ -int64(n&1)
-}
 
 // Count reads the number of elements that follow. Each element must have at
 // least one byte, so a number greater than the number of remaining bytes is an

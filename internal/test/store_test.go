@@ -3,7 +3,6 @@ package test
 import (
 	"context"
 	"fmt"
-	"math"
 	"runtime"
 	"testing"
 	"time"
@@ -21,28 +20,6 @@ import (
 func TestMemoryStore(t *testing.T) {
 	pushtest.Store(t, func(t *testing.T) Store { return NewMemoryStore() })
 	pushtest.Keeper(t, func(t *testing.T) Keeper { return NewMemoryStore() })
-}
-
-func TestMemoryStoreListAllocations(t *testing.T) {
-	s := NewMemoryStore()
-	ctx := context.Background()
-	for i := range 5 {
-		if _, err := s.Enable(ctx, usualRegistration(0, fmt.Sprint("n", i)), 0); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for account, want := range map[string]float64{
-		"nobody@example.com": 0, usualRegistration(0, "").Account: 3,
-	} {
-		got := testing.AllocsPerRun(100, func() {
-			if _, err := s.List(ctx, account); err != nil {
-				t.Fatal(err)
-			}
-		})
-		if got != want {
-			t.Errorf("List(%q): %v allocations, want %v", account, got, want)
-		}
-	}
 }
 
 // TestMemoryStoreReleasesMemory checks that a MemoryStore releases the memory
@@ -129,26 +106,6 @@ func BenchmarkMemoryStore(b *testing.B) {
 	runtime.KeepAlive(s)
 }
 
-// TestMemoryStoreExtremes stores the largest numbers, and a time before the
-// year 1.
-func TestMemoryStoreExtremes(t *testing.T) {
-	want := Registration{
-		Account: juliet, Key: phone, Client: "c",
-		Enabled: time.Date(-5, 1, 1, 0, 0, 0, 0, time.UTC),
-		Health:  Health{Errors: math.MaxInt, Refusals: math.MinInt},
-	}
-	s := NewMemoryStore()
-	if _, err := s.Enable(t.Context(), want, 0); err != nil {
-		t.Fatal(err)
-	}
-	got, err := s.List(t.Context(), juliet)
-	if err != nil || len(got) != 1 || !got[0].Enabled.Equal(want.Enabled) ||
-		got[0].Health != want.Health || got[0].Client != "c" {
-		t.Errorf("List() = %+v, %v", got, err)
-	}
-}
-
-// TestRegistrationCounts checks the numbers that a Store returns for operators.
 func TestRegistrationCounts(t *testing.T) {
 	s := NewMemoryStore()
 	for i, h := range []Health{

@@ -40,10 +40,6 @@ batch         batch.merge session noRetry
 
 Field         Field.equal
 Registration  Registration.sameRequest Account Key Enabled Health
-Registration  pack Account Key
-Registration  unpack Key
-Key           pack
-Key           unpack
 Key           Key.Compare
 Registration  trace:Reader.account
 Registration  trace:Writer.Account
