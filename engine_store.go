@@ -707,18 +707,6 @@ func (e *Engine) countDeferred(l *storeQueue, p *deferredEvent, sign int) {
 	e.deferredWeight.Add(int64(sign * p.weight))
 }
 
-// changesSession reports whether ev changes what the Engine knows about a
-// session.
-func changesSession(ev Event) bool {
-	switch ev.(type) {
-	case SessionOpen, SessionRestored, SessionClose, SessionPresence,
-		HibernationStart, HibernationEnd:
-		return true
-	default:
-		return false
-	}
-}
-
 // deferredEvent is an event that waits for the Store. Either the account's
 // registrations must be read before the Decision, or the event changes the
 // registrations in the Store.
@@ -802,7 +790,7 @@ var errHurried = errors.New("a phone call cannot wait for the answer")
 func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, n needs,
 	d *Decision) error {
 	l := en.getStoreQueue()
-	if e.isFull(en, 1) && !changesSession(ev) {
+	if e.isFull(en, 1) && n&updatesSession == 0 {
 		e.probeStore(s, en)
 		s.reschedule(e, en, e.now())
 		s.mu.Unlock()

@@ -525,6 +525,9 @@ const (
 	// needsOtherNodes is set if the decision depends on sessions on other nodes
 	// (see Liveness).
 	needsOtherNodes
+	// updatesSession is set if the event changes what the Engine knows about a
+	// session, so that later decisions would be wrong without it.
+	updatesSession
 )
 
 // subjectAndNeeds returns the subject of ev, and what the Engine needs to
@@ -532,11 +535,11 @@ const (
 func subjectAndNeeds(ev Event) (SessionID, needs) {
 	switch e := upToDate(ev).(type) {
 	case SessionOpen:
-		return e.Session, addsAccount
+		return e.Session, addsAccount | updatesSession
 	case SessionRestored:
-		return e.Session, addsAccount
+		return e.Session, addsAccount | updatesSession
 	case SessionClose:
-		return e.Session, 0
+		return e.Session, updatesSession
 	case PushEnable:
 		return e.Session, needsRegistrations | changesStore | addsAccount
 	case PushDisable:
@@ -548,17 +551,17 @@ func subjectAndNeeds(ev Event) (SessionID, needs) {
 	case SessionActive:
 		return e.Session, 0
 	case SessionPresence:
-		return e.Session, 0
+		return e.Session, updatesSession
 	case Displayed:
 		return SessionID{Account: e.Account}, needsRegistrations
 	case ChatChanged:
 		return SessionID{Account: e.Account}, 0
 	case HibernationStart:
-		return e.Session, needsRegistrations
+		return e.Session, needsRegistrations | updatesSession
 	case StanzaQueued:
 		return e.Session, needsRegistrations
 	case HibernationEnd:
-		return e.Session, needsRegistrations
+		return e.Session, needsRegistrations | updatesSession
 	case ArchiveAdded:
 		return SessionID{Account: e.Account}, needsRegistrations | needsOtherNodes
 	case Offline:
@@ -603,9 +606,6 @@ func stanzasOf(ev Event) []Stanza {
 // Each type has a case of its own, because a shared case would return ev
 // itself. Every event that is passed to Handle would then escape to the heap.
 func copyEvent(ev Event, edit func(Stanza) Stanza) Event {
-	if edit == nil {
-		edit = unedited
-	}
 	switch e := ev.(type) {
 	case SessionOpen:
 		return e

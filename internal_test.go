@@ -37,19 +37,19 @@ func TestSubjectAndNeeds(t *testing.T) {
 	s, account := SessionID{testAccount, "s1"}, testAccount
 	for want, events := range map[needs][]Event{
 		0: {
-			SessionClose{Session: s}, Acknowledged{Session: s}, SessionActive{s},
-			SessionPresence{Session: s}, ChatChanged{Account: account},
+			Acknowledged{Session: s}, SessionActive{s}, ChatChanged{Account: account},
 			nil, &Offline{Account: account},
 		},
-		addsAccount: {SessionOpen{Session: s}, SessionRestored{Session: s}},
+		updatesSession:                      {SessionClose{Session: s}, SessionPresence{Session: s}},
+		updatesSession | addsAccount:        {SessionOpen{Session: s}, SessionRestored{Session: s}},
+		updatesSession | needsRegistrations: {HibernationStart{Session: s}, HibernationEnd{s}},
 		addsAccount | changesStore | needsRegistrations: {
 			PushEnable{Session: s}, PushDisable{Session: s}, AffiliationNone{Account: account},
 			AccountRemoved{account},
 		},
 		needsRegistrations | needsOtherNodes: {ArchiveAdded{Account: account}},
 		needsRegistrations: {
-			AckDelayed{Session: s}, HibernationStart{Session: s}, StanzaQueued{Session: s},
-			HibernationEnd{s}, Displayed{Account: account},
+			AckDelayed{Session: s}, StanzaQueued{Session: s}, Displayed{Account: account},
 			Offline{Account: account}, RoomMessage{Account: account}, Groupchat{Account: account},
 			Ping{Account: account},
 		},
