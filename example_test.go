@@ -519,10 +519,10 @@ func ExamplePolicy_SetMap() {
 	}
 	fmt.Println(policy.Set("min_intervall=5s"))
 	// Output:
-	// Delay off
-	// MaxResume 2d
 	// IncludeSender yes
 	// Grace 30s
+	// MaxResume 2d
+	// Delay off
 	// push: unknown setting "min_intervall"; the nearest is MinInterval
 }
 

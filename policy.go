@@ -22,20 +22,20 @@ import (
 
 // This file contains Policy, the settings of the rules.
 
-// Policy adjusts the rules. The zero value is the default policy.
+// Policy adjusts the rules. The zero value is the default policy, which suits
+// most servers. The settings that operators change come first, up to MaxResume.
+// [Policy.Set], [Policy.SetMap] and [Policy.SetEnv] read settings from flags,
+// files and the environment. [Operating a server with push] explains them to
+// operators.
 //
 // If a duration or number is zero, the default in the field's comment is used.
 // A negative value turns a setting off if the comment says so, and is otherwise
 // an error. Durations of more than ten years are shortened to ten years.
+//
+// [Operating a server with push]: https://github.com/xmpp-push/push/blob/main/docs/operators.md#settings
 type Policy struct {
-	// SkipPlain suppresses silent wake-ups, which are the notifications for
-	// stanzas of ClassPlain. By default, a hibernated device is woken silently
-	// for some of these stanzas. See docs/rules.md.
-	SkipPlain bool
-	// WakeForAll makes every stanza of ClassPlain wake devices silently,
-	// including chat states, receipts and presence. By default, chat states,
-	// receipts and presence wait until the device connects again.
-	WakeForAll bool
+	// Which push services the server uses, and what they can read.
+
 	// AllowedServices lists the domains of the only push services that the
 	// server uses, separated by commas or spaces:
 	//
@@ -49,12 +49,96 @@ type Policy struct {
 	// for another service is kept, but not notified (ReasonServiceNotAllowed).
 	// If AllowedServices is empty, all services are allowed.
 	AllowedServices string
-	// Services describes push services that behave differently from most. It
-	// does not limit which services are used; AllowedServices does that. The
-	// table must not be modified afterwards. An entry replaces the built-in
-	// traits of its service. The only built-in trait is an Interval of 20 s for
-	// fpush, the push service of Monal.
-	Services *ServiceTable
+	// IncludeSender adds the sender's JID to notifications. By default it is
+	// left out, because push services and the vendors of phones could read it.
+	IncludeSender bool
+	// IncludeBody adds the text of important stanzas to notifications. By
+	// default it is left out, for the same reason.
+	IncludeBody bool
+	// StandIn is the text of important and urgent notifications that have no
+	// other text. Without a text, push services do not alert the user. Default
+	// "New Message!".
+	StandIn string
+	// NoStandIn leaves out the text StandIn.
+	NoStandIn bool
+	// Contact is a mailto or https URI at which Web Push services can reach the
+	// operator, such as "mailto:ops@example.com". Tokens that identify the
+	// server contain it as the claim sub (RFC 8292 §2.1), in Push 2.0 and in
+	// package webpush.
+	//
+	// Default: "xmpp:" and the server's domain. Some push services, such as
+	// Apple's, refuse that, so the Engine logs a warning when a client first
+	// asks for a token. Package webpush then uses its Config.Contact.
+	Contact string
+
+	// Fewer alerts.
+
+	// Grace delays important notifications and silent wake-ups while the user
+	// is active in another session. They are sent when the user has been
+	// inactive for the time Grace. Sending a message counts as activity, as
+	// does SessionActive. Activity in an older session of the same device does
+	// not count. Messages that the user reads during the delay do not notify.
+	// By default nothing is delayed.
+	Grace time.Duration
+	// ChatInterval is the shortest time between two alerts for one chat on one
+	// device. Further messages in that time update the device silently. The
+	// time ends early if the user reads the chat or uses the device. A message
+	// without Stanza.ID always alerts, and by default every message does.
+	ChatInterval time.Duration
+	// TellRead sends a silent notification with the new unread count when the
+	// user has read messages on another device, or when they were retracted.
+	// The device can then remove its alert. At most one such notification is
+	// sent in 20 s. By default the count is only sent with other notifications.
+	TellRead bool
+	// IgnoreDoNotDisturb notifies devices even while a client has the presence
+	// dnd. By default, all notifications except calls wait until that presence
+	// ends; see SessionPresence.
+	IgnoreDoNotDisturb bool
+
+	// Devices and sessions.
+
+	// MaxRegistrations limits the registrations of an account. Beyond this
+	// limit, the registration that was enabled longest ago is removed. Default
+	// 5. A negative value means no limit.
+	MaxRegistrations int
+	// MaxResume is how long a hibernated session should stay resumable if push
+	// can wake its device. Default 72 h. With a negative value, Resumption is
+	// not called.
+	MaxResume time.Duration
+
+	// Few servers need to change the remaining settings.
+
+	// Which stanzas notify.
+
+	// SkipPlain suppresses silent wake-ups, which are the notifications for
+	// stanzas of ClassPlain. By default, a hibernated device is woken silently
+	// for some of these stanzas. See
+	// https://github.com/xmpp-push/push/blob/main/docs/rules.md#silent-wake-ups.
+	SkipPlain bool
+	// WakeForAll makes every stanza of ClassPlain wake devices silently,
+	// including chat states, receipts and presence. By default, chat states,
+	// receipts and presence wait until the device connects again.
+	WakeForAll bool
+	// AlertReactions makes reactions to the user's own messages important
+	// (XEP-0444). By default reactions are of ClassPlain, because many apps
+	// would announce a new message that does not exist. Clients that receive
+	// the encrypted stanza (Push 2.0) are notified of reactions in any case.
+	AlertReactions bool
+	// AskedCallsOnly limits notifications of calls to devices whose clients
+	// asked for them (tigase:push:jingle:0). By default all devices are
+	// notified.
+	AskedCallsOnly bool
+	// NoTextMentions ignores the user's nickname in the text of room messages.
+	// Only references, replies and explicit mentions then count as mentions. By
+	// default, the nickname counts too.
+	NoTextMentions bool
+	// SkipEncryptedMentions suppresses notifications for encrypted messages in
+	// rooms that notify only for mentions. By default encrypted messages
+	// notify, because the server cannot tell whether they mention the user.
+	SkipEncryptedMentions bool
+
+	// When a notification is sent, and for how long it is tried.
+
 	// Delay is how long a silent wake-up waits, in case further stanzas follow.
 	// It applies to the events AckDelayed, HibernationStart and StanzaQueued.
 	// Default 1 s. A negative value turns it off.
@@ -68,6 +152,10 @@ type Policy struct {
 	// delay or drop notifications that are more frequent. A negative value
 	// turns it off.
 	MinInterval time.Duration
+	// WakeBefore makes the Engine wake a hibernated device silently, so that it
+	// can resume its session. The device is woken this long before the end of
+	// MaxResume. By default it is not woken.
+	WakeBefore time.Duration
 	// Expire is the age at which a silent wake-up is dropped if it could not be
 	// published. Default 12 h.
 	Expire time.Duration
@@ -93,30 +181,8 @@ type Policy struct {
 	// 30 s.
 	ReplyTimeout time.Duration
 
-	// Remember is the number of stanzas that the Engine remembers for each
-	// registration, so that a device is not notified of a stanza twice. Default
-	// 1024.
-	Remember int
-	// RememberFor is how long a registration remembers stanzas after the
-	// account's last session has ended. Default 10 min. As long as a session
-	// exists, the registration remembers stanzas for RememberFor plus
-	// MaxResume, because the host may store a stanza offline when a hibernated
-	// session ends.
-	RememberFor time.Duration
+	// When errors disable a registration.
 
-	// MaxResume is how long a hibernated session should stay resumable if push
-	// can wake its device. Default 72 h. With a negative value, Resumption is
-	// not called.
-	MaxResume time.Duration
-	// WakeBefore makes the Engine wake a hibernated device silently, so that it
-	// can resume its session. The device is woken this long before the end of
-	// MaxResume. By default it is not woken.
-	WakeBefore time.Duration
-
-	// MaxRegistrations limits the registrations of an account. Beyond this
-	// limit, the registration that was enabled longest ago is removed. Default
-	// 5. A negative value means no limit.
-	MaxRegistrations int
 	// MaxErrors is the number of consecutive errors that disable a
 	// registration. At most one error an hour counts, so the number of tries in
 	// that hour does not matter. Default 16.
@@ -137,6 +203,14 @@ type Policy struct {
 	// only tried after its device has logged in again.
 	RetryDisabled time.Duration
 
+	// How the Engine treats a push service.
+
+	// Services describes push services that behave differently from most. It
+	// does not limit which services are used; AllowedServices does that. The
+	// table must not be modified afterwards. An entry replaces the built-in
+	// traits of its service. The only built-in trait is an Interval of 20 s for
+	// fpush, the push service of Monal.
+	Services *ServiceTable
 	// ServiceInFlight limits the publishes that wait for a reply of one push
 	// service. A quarter of them is reserved for devices that were not notified
 	// in the last minute, and retries after a missing reply use at most half.
@@ -160,72 +234,23 @@ type Policy struct {
 	// at most 10 * ProbeEvery. Default 10 s.
 	ProbeEvery time.Duration
 
-	// IncludeSender adds the sender's JID to notifications. By default it is
-	// left out, because push services and the vendors of phones could read it.
-	IncludeSender bool
-	// IncludeBody adds the text of important stanzas to notifications. By
-	// default it is left out, for the same reason.
-	IncludeBody bool
-	// StandIn is the text of important and urgent notifications that have no
-	// other text. Without a text, push services do not alert the user. Default
-	// "New Message!".
-	StandIn string
-	// NoStandIn leaves out the text StandIn.
-	NoStandIn bool
+	// What the Engine remembers.
 
-	// AlertReactions makes reactions to the user's own messages important
-	// (XEP-0444). By default reactions are of ClassPlain, because many apps
-	// would announce a new message that does not exist. Clients that receive
-	// the encrypted stanza (Push 2.0) are notified of reactions in any case.
-	AlertReactions bool
-	// AskedCallsOnly limits notifications of calls to devices whose clients
-	// asked for them (tigase:push:jingle:0). By default all devices are
-	// notified.
-	AskedCallsOnly bool
-	// NoTextMentions ignores the user's nickname in the text of room messages.
-	// Only references, replies and explicit mentions then count as mentions. By
-	// default, the nickname counts too.
-	NoTextMentions bool
-	// SkipEncryptedMentions suppresses notifications for encrypted messages in
-	// rooms that notify only for mentions. By default encrypted messages
-	// notify, because the server cannot tell whether they mention the user.
-	SkipEncryptedMentions bool
-	// Grace delays important notifications and silent wake-ups while the user
-	// is active in another session. They are sent when the user has been
-	// inactive for the time Grace. Sending a message counts as activity, as
-	// does SessionActive. Activity in an older session of the same device does
-	// not count. Messages that the user reads during the delay do not notify.
-	// By default nothing is delayed.
-	Grace time.Duration
-	// IgnoreDoNotDisturb notifies devices even while a client has the presence
-	// dnd. By default, all notifications except calls wait until that presence
-	// ends; see SessionPresence.
-	IgnoreDoNotDisturb bool
-	// ChatInterval is the shortest time between two alerts for one chat on one
-	// device. Further messages in that time update the device silently. The
-	// time ends early if the user reads the chat or uses the device. A message
-	// without Stanza.ID always alerts, and by default every message does.
-	ChatInterval time.Duration
-	// TellRead sends a silent notification with the new unread count when the
-	// user has read messages on another device, or when they were retracted.
-	// The device can then remove its alert. At most one such notification is
-	// sent in 20 s. By default the count is only sent with other notifications.
-	TellRead bool
+	// Remember is the number of stanzas that the Engine remembers for each
+	// registration, so that a device is not notified of a stanza twice. Default
+	// 1024.
+	Remember int
+	// RememberFor is how long a registration remembers stanzas after the
+	// account's last session has ended. Default 10 min. As long as a session
+	// exists, the registration remembers stanzas for RememberFor plus
+	// MaxResume, because the host may store a stanza offline when a hibernated
+	// session ends. The longer time also applies while a subscription request
+	// waits for a user who has no session.
+	RememberFor time.Duration
 	// AskAgain is how long the result of the hook Config.Chats is reused for
 	// the same chat. Default 10 min. With a negative value, the hook is called
 	// for each stanza.
 	AskAgain time.Duration
-
-	// Contact is a mailto or https URI at which Web Push services can reach the
-	// operator, such as "mailto:ops@example.com". Tokens that identify the
-	// server contain it as the claim sub (RFC 8292 §2.1), in Push 2.0 and in
-	// package webpush.
-	//
-	// Default: "xmpp:" and the server's domain. Some push services, such as
-	// Apple's, refuse that, so the Engine logs a warning when a client first
-	// asks for a token. Package webpush then uses its Config.Contact.
-	Contact string
-
 	// Causes limits the length of Notification.Events. The oldest events are
 	// left out. Default 32.
 	Causes int
