@@ -122,8 +122,8 @@ type SessionClose struct {
 	Received *Received
 }
 
-// Received tells a cluster which messages a client has received before its
-// connection ended. An Engine ignores it.
+// Received is only for a cluster; an Engine ignores it. It lists the messages
+// that a client has received before its connection ended.
 //
 // In a cluster, one node can accept a message while the recipient's connection
 // ends on another node. The message does not notify the device, because the
@@ -700,11 +700,10 @@ func missingField(ev Event) string {
 	return ""
 }
 
-// CheckEvent returns an error that wraps ErrEvent if a required field of ev is
-// missing, or if ev enables a registration that cannot exist. Otherwise it
-// returns nil. [Engine.Handle] calls it. A host that calls [Account.Handle]
-// itself should call CheckEvent first, since Account.Handle ignores incomplete
-// events.
+// CheckEvent is only for a cluster or an adapter; [Engine.Handle] calls it
+// itself. It returns an error that wraps ErrEvent if a required field of ev is
+// missing, or if ev enables a registration that cannot exist. Call it before
+// [Account.Handle], which ignores incomplete events.
 func CheckEvent(ev Event) error {
 	subject, _ := subjectAndNeeds(ev)
 	switch {

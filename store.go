@@ -165,7 +165,8 @@ type Keeper interface {
 	Kept(ctx context.Context) iter.Seq2[Kept, error]
 }
 
-// Kept is the stored state of one account.
+// Kept is only for implementations of [Keeper]. It is the stored state of one
+// account.
 type Kept struct {
 	Account string
 	State   []byte
@@ -185,7 +186,8 @@ type Revival struct {
 	Since time.Time
 }
 
-// Chooses reports whether r selects the registration with key k and health h.
+// Chooses is only for implementations of [Reviver]. It reports whether r
+// selects the registration with key k and health h.
 func (r Revival) Chooses(k Key, h Health) bool {
 	if h.Disabled.IsZero() || h.Disabled.Before(r.Since) {
 		return false

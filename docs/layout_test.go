@@ -20,11 +20,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This file checks what CONTRIBUTING.md says about the layout of the code.
+// This file checks what CONTRIBUTING.md says about the layout of the code, and
+// the links in the reference.
 
-// rootFiles parses the files of package push, and returns them by name.
-func rootFiles(t *testing.T, set *token.FileSet) map[string]*ast.File {
-	names, err := filepath.Glob("../*.go")
+// parseFiles parses the Go files in dir except tests, and returns them by name.
+func parseFiles(t *testing.T, set *token.FileSet, dir string) map[string]*ast.File {
+	names, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	require.NoError(t, err)
 	files := map[string]*ast.File{}
 	for _, name := range names {
@@ -33,7 +34,6 @@ func rootFiles(t *testing.T, set *token.FileSet) map[string]*ast.File {
 			require.NoError(t, err)
 		}
 	}
-	require.NotEmpty(t, files)
 	return files
 }
 
@@ -63,7 +63,8 @@ func TestCoreIsPure(t *testing.T) {
 		exports[path] = file
 	}
 	set := token.NewFileSet()
-	files := rootFiles(t, set)
+	files := parseFiles(t, set, "..")
+	require.NotEmpty(t, files)
 	config := types.Config{Importer: importer.ForCompiler(set, "gc",
 		func(path string) (io.ReadCloser, error) {
 			return os.Open(exports[path])
@@ -128,4 +129,48 @@ func TestNamedFilesExist(t *testing.T) {
 			assert.NoError(t, err)
 		}
 	}
+}
+
+// pageInComment matches the name of a page, with its URL and anchor if any.
+var pageInComment = regexp.MustCompile(
+	`(https://github\.com/xmpp-push/push/blob/main/)?([\w/]+\.md)(?:#([\w-]+))?`)
+
+// TestPagesInReference checks that the reference of each public package names
+// pages by their URLs, which pkg.go.dev shows as links, and that they exist.
+func TestPagesInReference(t *testing.T) {
+	out, err := exec.Command("go", "list", "-f", "{{.Dir}}", "work").Output()
+	require.NoError(t, err)
+	root, err := filepath.Abs("..")
+	require.NoError(t, err)
+	links := 0
+	for line := range strings.Lines(string(out)) {
+		dir := strings.TrimSpace(line)
+		if strings.Contains(strings.TrimPrefix(dir, root), "internal") {
+			continue
+		}
+		for _, m := range pageInComment.FindAllStringSubmatch(reference(t, dir), -1) {
+			links++
+			page := filepath.Join(root, m[2])
+			assert.NotEmpty(t, m[1], "%s: write %s as a URL", dir, m[0])
+			if m[1] != "" && assert.FileExists(t, page, dir) && m[3] != "" {
+				assert.True(t, anchors(page)[m[3]], "%s: %s has no section %s", dir, m[2], m[3])
+			}
+		}
+	}
+	assert.NotZero(t, links)
+}
+
+// reference returns the comments of the package in dir and of its exported
+// names.
+func reference(t *testing.T, dir string) string {
+	var text strings.Builder
+	for _, file := range parseFiles(t, token.NewFileSet(), dir) {
+		ast.FileExports(file)
+		for n := range ast.Preorder(file) {
+			if comment, ok := n.(*ast.CommentGroup); ok {
+				text.WriteString(comment.Text())
+			}
+		}
+	}
+	return text.String()
 }

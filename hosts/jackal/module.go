@@ -13,8 +13,10 @@
 //   - publish.go: publishes, and external components
 //   - xml.go: conversion of jackal's elements to XML tokens
 //
-// cmd/jackal-push is a complete server. README.md lists what works and what
+// cmd/jackal-push is a complete server. The [README] lists what works and what
 // does not.
+//
+// [README]: https://github.com/xmpp-push/push/blob/main/hosts/jackal/README.md
 package jackal
 
 import (
