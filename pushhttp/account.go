@@ -185,7 +185,7 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 	}
 	a := p.info(r, name, v.Now)
 	if a.isUnknown() {
-		what := p.server() + " knows nothing about " + visible(asked) + ". " +
+		what := "Nothing is known" + v.Node + " about " + visible(asked) + ". " +
 			"Such a user has no device, no connection and no recent messages here. " +
 			"Check the spelling."
 		p.notFound(w, r, operator, what, p.similarNames(name)...)
@@ -510,9 +510,7 @@ func (v *accountPage) headlines(missed bool) {
 		head := "*This server has switched off " + plural(len(limited), "device") + "* since %v"
 		v.Heads = slices.Insert(v.Heads, 0, phrase(head, since))
 		v.Told.then("The user has more devices than this server allows " +
-			"(Policy.MaxRegistrations). " +
-			"It keeps the devices whose apps were the last to switch notifications on. " +
-			"To switch another device on again, open its app. " + notified + ".")
+			"(Policy.MaxRegistrations). To switch a device on again, open its app. " + notified + ".")
 	}
 	if v.Deferred > 0 {
 		v.Told.then(plural(v.Deferred, "event is", "events are") +
@@ -520,11 +518,12 @@ func (v *accountPage) headlines(missed bool) {
 	}
 	isConnected := func(s sessionView) bool { return s.State == "connected" }
 	switch {
-	case v.Unavailable && on == 0 && v.Owner != "":
-		v.Heads = append(v.Heads, phrase("*The node that owns the user does not answer*, "+
-			"so this node does not know the user’s devices"))
 	case v.Unavailable && on == 0:
-		v.Heads = append(v.Heads, phrase("*The database does not answer*, "+
+		source := "The database"
+		if v.Owner != "" {
+			source = "The user’s node"
+		}
+		v.Heads = append(v.Heads, phrase("*"+source+" does not answer*, "+
 			"so this server does not know the user’s devices"))
 	case len(v.Heads) > 0:
 		v.Heads = firstHeads(v.Heads)

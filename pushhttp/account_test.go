@@ -332,7 +332,7 @@ func TestTemporaryRefusal(t *testing.T) {
 		time.Sleep(time.Minute)
 		page := s.says("account?jid=" + juliet)
 		assert.Contains(t, page, "waiting since 00:00 The latest problem is with the message from romeo@example.net/orchard at 00:00:00. The push service refused the notification for phone (auth/forbidden). The next try is at 00:0")
-		assert.Contains(t, page, "Its push service has answered with errors since 00:00.")
+		assert.Contains(t, page, "There have been problems since 00:00.")
 		assert.NotContains(t, page, "failed")
 		assert.Contains(t, s.says("account?only=untold&jid="+juliet), "phone waiting")
 		page = s.says("story?stanza=m1&jid=" + juliet)

@@ -173,8 +173,7 @@ func (p *Handler) revive(r *http.Request, a Action) (string, *refusal) {
 		slog.Int("accounts", accounts))
 	if errors.Is(err, push.ErrNoReviver) {
 		return "", &refusal{http.StatusNotImplemented,
-			"This server’s database does not support this. " +
-				"Ask the users to open the app. This switches notifications on again."}
+			"This server’s database does not support this. " + openApp}
 	}
 	if err != nil {
 		return "", &refusal{http.StatusServiceUnavailable,

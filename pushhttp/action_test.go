@@ -93,7 +93,7 @@ func TestActions(t *testing.T) {
 		assert.Empty(t, st.Registrations)
 		// All pages describe the operator's action in the same words.
 		assert.Contains(t, s.get("account?view=events&jid="+juliet).Body.String(),
-			"switched off by the operator night watch")
+			"The operator night watch switched off the device")
 		page = s.get("account?jid=" + juliet).Body.String()
 		assert.Contains(t, page,
 			"The operator <bdi>night watch</bdi> switched off <bdi>phone</bdi> at")

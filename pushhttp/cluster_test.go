@@ -151,7 +151,7 @@ func TestAccountTakenOver(t *testing.T) {
 		assert.Zero(t, got.Total)
 		assert.Contains(t, s.says("account?jid="+juliet), "phone result not known here")
 		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet),
-			"Another node may have taken over the user")
+			"another node may have taken over the user")
 		assert.NotContains(t, s.says("story?stanza=m1&jid="+juliet), "next try is")
 
 		// This node's history does not contain events of other nodes.
@@ -168,7 +168,7 @@ func TestAccountTakenOver(t *testing.T) {
 		assert.Contains(t, plain(o.lookUp("romeo 00:01").body),
 			"There was no message, call or wake-up at this node around that time.")
 		for _, path := range []string{"find?q=m9", "account?jid=nobody@example.com"} {
-			assert.Contains(t, s.says(path), "This node knows nothing about", path)
+			assert.Contains(t, s.says(path), "Nothing is known at this node about", path)
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/late"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -180,8 +181,7 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 	switch {
 	case a.barred[r.Key]:
 		d.State = deviceBarred
-		d.Text = phrase("This server does not allow the device’s push service, " +
-			"so it sends the device no notifications.")
+		d.Text = fill(wordOf(push.ReasonServiceNotAllowed).text, d.Name, "")
 		d.Next = allowService
 	case !h.Disabled.IsZero():
 		cause, back := strings.CutSuffix(h.Cause, backMark)
@@ -201,7 +201,7 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 		d.Next = ownProblemNext
 	case f.error != "" || h.Errors+h.Refusals > 0:
 		d.State = deviceFailing
-		d.Text = phrase(failingWords[f.fault]+"%v.%v", sinceText(since), quote(f.said))
+		d.Text = phrase("There have been problems%v. %v", sinceText(since), f.sentence())
 		d.Next = seeService
 	case h.Succeeded.IsZero():
 		d.State = deviceUntried
@@ -234,16 +234,6 @@ func (a *accountInfo) whyDelayed(r *push.RegistrationStatus) (why sentence, next
 	}
 	w := cmp.Or(a.track.device(r.Key).delay, spacedWord)
 	return phrase("This server delays a notification until %v, because "+w.text+".", due), w.next
-}
-
-// failingWords describes a device whose notifications fail. A time can follow.
-var failingWords = map[fault]string{
-	faultRefused:    "Its push service has answered with errors",
-	faultSilent:     "Its push service has not answered",
-	faultStray:      "Its push service has replied from another address",
-	faultUnreached:  "This server has not reached its push service",
-	faultNoWayBack:  "Its push service has been unable to connect back to this server",
-	faultUnsendable: "This server has been unable to send its notifications",
 }
 
 // failureOf returns how the latest publish to a device has failed, and since
@@ -375,7 +365,7 @@ func bareName(k push.Key) string {
 	if k.Node == "" {
 		return "device at " + k.Service
 	}
-	return abbreviate(k.Node, 24)
+	return words.Abbreviate(k.Node, 24)
 }
 
 const maxAsked = 12

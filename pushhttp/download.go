@@ -116,7 +116,9 @@ func writeLines(dst *bytes.Buffer, tw *trace.Writer, name string, lines []line) 
 			}))
 		}
 		if l.done {
-			add(l.ended(), tw.Reply(l.ended(), name, l.key, l.reply(), l.outcome.String()))
+			reply := l.reply()
+			reply.Accepted = l.parts
+			add(l.ended(), tw.Reply(l.ended(), name, l.key, reply, l.outcome.String()))
 		}
 	}
 	slices.SortStableFunc(all, func(a, b written) int { return a.at.Compare(b.at) })

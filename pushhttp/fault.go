@@ -139,6 +139,9 @@ func (l *line) failure() failure {
 
 // sentence describes the latest failure at a push service.
 func (f failure) sentence() sentence {
+	if f.error == "" {
+		return nil
+	}
 	switch f.fault {
 	case faultSilent:
 		return phrase("The last notification got no answer%v.%v "+

@@ -39,7 +39,7 @@ var faultCases = map[string]struct {
 	"not reached": {
 		err:      fmt.Errorf("%w: %s", push.ErrNotReached, diagnosis),
 		overview: "push.example.net has not been reached since 00:00",
-		device:   "This server has not reached its push service since 00:00.",
+		device:   "problems since 00:00. This server could not reach the service",
 		story:    "This server could not reach the push service with the notification for phone.",
 		service:  "has not been reached since",
 		listed:   "not reached",
@@ -48,7 +48,7 @@ var faultCases = map[string]struct {
 	"no answer": {
 		err:      errors.New("timeout at https://user:password@example.net"),
 		overview: "push.example.net has not answered since 00:00",
-		device:   "Its push service has not answered since 00:00.",
+		device:   "problems since 00:00. The last notification got no answer",
 		story:    "The push service did not answer the notification for phone.",
 		service:  "has not answered since",
 		listed:   "no answer",
@@ -56,7 +56,7 @@ var faultCases = map[string]struct {
 	"refuses": {
 		err:      &push.ReplyError{Type: "auth", Condition: "forbidden", Text: "unknown server"},
 		overview: "push.example.net answers with errors",
-		device:   "Its push service has answered with errors since 00:00.",
+		device:   "problems since 00:00. The service’s last error was",
 		story:    "The push service refused the notification for phone",
 		service:  "answers with errors",
 		listed:   "auth/forbidden",
@@ -65,7 +65,7 @@ var faultCases = map[string]struct {
 	"no way back": {
 		err:      fmt.Errorf("%w: its certificate is not trusted", push.ErrNoWayBack),
 		overview: "push.example.net has been unable to connect back since 00:00",
-		device:   "Its push service has been unable to connect back to this server since 00:00.",
+		device:   "problems since 00:00. Notifications go out, but the service cannot connect",
 		story:    "The notification for phone went out, but the push service cannot connect",
 		service:  "has been unable to connect back",
 		listed:   "no way back",
@@ -74,7 +74,7 @@ var faultCases = map[string]struct {
 	"unsendable": {
 		err:      fmt.Errorf("%w: too large", push.ErrUnsendable),
 		overview: "1 user is waiting because this server cannot send the notification",
-		device:   "This server has been unable to send its notifications since 00:00.",
+		device:   "problems since 00:00. This server could not send the last notification",
 		story:    "This server could not send the notification for phone.",
 		service:  "gets nothing from this server",
 		listed:   "not sent",

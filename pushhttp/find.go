@@ -11,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -52,8 +53,8 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 		advice = "To look up a user at a certain time, write the address and the time like this: " +
 			"juliet@example.com 14:02, or juliet@example.com 2026-01-31 14:02."
 	}
-	text := p.server() + " knows nothing about “" + visible(abbreviate(what, 200)) + "”. " +
-		"It found no user, message, connection, device or push service with this name. " + advice
+	text := "Nothing is known" + p.node() + " about “" + visible(words.Abbreviate(what, 200)) + "”. " +
+		"There is no user, message, connection, device or push service with this name. " + advice
 	p.notFound(w, r, operator, text, p.similarNames(what)...)
 }
 
@@ -290,12 +291,16 @@ func (p *Handler) similarNames(name string) []link {
 	if h == nil || p.cfg.Pseudonyms || len(local) < 2 || len(local) > 200 {
 		return nil
 	}
+	isMisspelt := func(other string) bool {
+		typos := min(1+len(local)/5, 2)
+		return len(other) <= len(local)+typos && words.Distance(other, local) <= typos
+	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var links []link
 	for _, account := range slices.Sorted(maps.Keys(h.accounts)) {
 		other, _, _ := strings.Cut(account, "@")
-		if len(links) < maxSimilar && (misspelt(other, local) || strings.Contains(other, local)) {
+		if len(links) < maxSimilar && (isMisspelt(other) || strings.Contains(other, local)) {
 			links = append(links, link{account, pageURL("account", "jid", account)})
 		}
 	}
@@ -305,22 +310,4 @@ func (p *Handler) similarNames(name string) []link {
 		}
 	}
 	return links
-}
-
-// misspelt reports whether two names differ by one letter, or by two letters
-// that are swapped.
-func misspelt(a, b string) bool {
-	// Remove the beginning and the end that the names have in common.
-	for a != "" && b != "" && a[0] == b[0] {
-		a = a[1:]
-		b = b[1:]
-	}
-	for a != "" && b != "" && a[len(a)-1] == b[len(b)-1] {
-		a = a[:len(a)-1]
-		b = b[:len(b)-1]
-	}
-	if len(a) == 2 && len(b) == 2 {
-		return a[0] == b[1] && a[1] == b[0]
-	}
-	return len(a) <= 1 && len(b) <= 1
 }

@@ -430,6 +430,8 @@ func (h *History) replied(
 		return
 	}
 	l.setReply(at, reply, res, took)
+	l.parts = reply.Accepted
+	l.carried = uint8(min(len(n.Carried), len(l.parts)))
 	due := cmp.Or(n.Due, n.Since)
 	if due.IsZero() || !l.sent() {
 		return
@@ -556,6 +558,9 @@ type line struct {
 	outcome push.Outcome
 	change  push.ChangeKind
 	done    bool // publish: there is a reply
+	// parts is Reply.Accepted of a publish, and carried the number of its parts.
+	parts   [len(push.Reply{}.Accepted)]bool
+	carried uint8
 	// operator is set if an operator switched the device off. The operator's
 	// name is then in the field text.
 	operator bool
@@ -613,6 +618,20 @@ func (l *line) setReply(at time.Time, reply push.Reply, res push.Result, took ti
 
 // accepted reports whether the line is a publish that was accepted.
 func (l *line) accepted() bool { return l != nil && l.done && l.outcome == push.OutcomeAccepted }
+
+// resultFor returns the line of a publish as it applies to its nth newest
+// message, counted from 1. If the publish has failed, but the push service has
+// accepted the part for that message, the result is a success. Parts have no
+// IDs, so they are matched by their order.
+func (l *line) resultFor(n int) *line {
+	if i := int(l.carried) - n; i < 0 || !l.parts[i] {
+		return l
+	}
+	part := *l
+	part.setReply(l.ended(), push.Reply{}, push.Result{}, l.took)
+	part.said = ""
+	return &part
+}
 
 // sent reports whether the line is a publish that the host has neither stopped
 // nor delayed.

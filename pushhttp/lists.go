@@ -67,10 +67,10 @@ type waitingView struct {
 }
 
 func (p *Handler) waitingView(w *waiter, now time.Time) waitingView {
-	jid := p.shownJID(w.account)
+	user := p.userLink(w.account)
 	v := waitingView{
-		JID:      jid,
-		Link:     pageURL("account", "jid", jid),
+		JID:      user.Text,
+		Link:     user.To,
 		Device:   deviceName(&w.Registration),
 		Service:  w.Service,
 		Since:    w.Since,
@@ -164,10 +164,10 @@ func (p *Handler) listDisabled(ctx context.Context, v *listPage) {
 		v.Head = v.countHeadline("device disabled", "devices disabled", "No device is disabled")
 	}
 	for _, r := range rows {
-		jid := p.shownJID(r.Account)
+		user := p.userLink(r.Account)
 		v.Devices = append(v.Devices, deviceRow{
-			JID:    jid,
-			Link:   pageURL("account", "jid", jid),
+			JID:    user.Text,
+			Link:   user.To,
 			Device: Device{Service: r.Service, Node: r.Node, Name: deviceName(&r)},
 			Since:  r.Health.Disabled.UTC(),
 			Cause:  r.Health.Cause,
@@ -200,19 +200,14 @@ func (v *listPage) countHeadline(one, many, none string) string {
 func (g *givenUp) note() sentence {
 	switch {
 	case errors.Is(g.err, push.ErrNoLister):
-		return phrase("This page cannot show the devices, because the server’s database does " +
-			"not list them.")
+		return phrase("The server’s database cannot list the devices.")
 	case g.err != nil:
 		return phrase("*The database does not answer.*")
 	case len(g.all) > maxGivenUp:
 		return phrase("This list shows only the latest %v devices.", maxGivenUp)
-	case len(g.all) == 0:
-		return phrase("The server disables a device if its push service no longer accepts " +
-			"notifications for it.")
 	}
-	return phrase("This server disabled these devices, because their push services no longer " +
-		"accepted notifications for them. Ask the users to open the app. " +
-		"This switches notifications on again.")
+	return phrase("This server disables a device if its push service no longer accepts " +
+		"notifications for it. " + openApp)
 }
 
 // rowsOf selects the rows for which include returns true. It returns those of

@@ -300,7 +300,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		assert.Contains(t, page, "min after the message")
 		assert.Contains(t, page, "The message had to wait for the database, which did not answer from 02:00:00 until 02:10:")
 		assert.Contains(t,
-			s.says(""), "The database works again02:00 The database stopped answering00:00 This server was started.")
+			s.says(""), "The database works again02:00 The database does not answer00:00 This server was started.")
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m2", juliet)})
 		assert.NotContains(t, s.says("story?stanza=m2&jid="+juliet), "had to wait for the database")
 	})

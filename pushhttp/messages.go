@@ -377,6 +377,7 @@ func (c *collector) settle(l *line) {
 	missing := max(count-listed, 0) // messages whose events the line omits
 	excess := max(listed-count, 0)  // messages of listed events that the line is not about
 	taken := int32(0)
+	messages := 0 // those taken, without wake-ups
 	for _, f := range likeliestFirst(pending, l) {
 		if f.isListedIn(l) {
 			sharesEvent := f.pending.count > 1
@@ -393,7 +394,12 @@ func (c *collector) settle(l *line) {
 			}
 		}
 		taken++
-		f.settle(l)
+		if f.of.kind == kindWakeUp {
+			f.settle(l)
+			continue
+		}
+		messages++
+		f.settle(l.resultFor(messages))
 	}
 	c.pending[l.key] = slices.DeleteFunc(pending, func(f *delivery) bool {
 		return f.pending == nil

@@ -353,10 +353,7 @@ func differencesHeadline(n int) trouble {
 	if n == 0 {
 		return trouble{Head: phrase("This version makes the same decisions as the recording")}
 	}
-	return trouble{
-		Head: phrase("This version makes a different decision in " + plural(n, "place")),
-		More: phrase("The list below shows the new and the recorded decisions."),
-	}
+	return trouble{Head: phrase("This version makes a different decision in " + plural(n, "place"))}
 }
 
 // trouble returns a headline about a function of the host that hangs.
@@ -628,8 +625,7 @@ func (g *givenUp) trouble(now time.Time, failing map[string]bool) (t trouble, ok
 	if countDistinct(lately, func(r push.Registration) string { return r.Service }) == 1 {
 		t.Head.add(", all at %v", serviceLink(lately[0].Service))
 	}
-	t.More.add("Their push services no longer accept notifications for them. "+
-		"The users must open the app to get notifications again. %v",
+	t.More.add("Their push services no longer accept notifications for them. "+openApp+" %v",
 		link{"Show the devices and the reasons", "devices"})
 	return t, true
 }

@@ -45,7 +45,7 @@ func TestStory(t *testing.T) {
 		for _, want := range []string{
 			"stanza-queued", "session hibernated: left to stanza-queued", "accepted after 40 ms",
 			"<bdi>alert accepted</bdi>", "session of ",
-			"disabled: errors of the push service (item-not-found)", "rule queued", ">asleep<",
+			"for the device (item-not-found), so this server disabled", "rule queued", ">asleep<",
 		} {
 			assert.Contains(t, page, want)
 		}
@@ -225,7 +225,7 @@ func TestJSON(t *testing.T) {
 			"services":                       {`"state": "answers"`},
 			"accounts":                       {`"jid": "juliet@example.com"`},
 			"devices":                        {`"total": 0`, `"note": `},
-			"account?jid=nobody@example.com": {`"error": "This server knows nothing about nobody@example.com`},
+			"account?jid=nobody@example.com": {`"error": "Nothing is known about nobody@example.com`},
 		} {
 			w := httptest.NewRecorder()
 			r := httptest.NewRequest("GET", "http://localhost/admin/push/"+path, nil)

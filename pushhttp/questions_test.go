@@ -188,7 +188,7 @@ func TestClicksToAnswers(t *testing.T) {
 			}, []string{"juliet@example.com"}},
 			{"Is this account known at all? (misspelt)", 1, func(o *operator) {
 				o.lookUp("julet@example.com")
-			}, []string{"This server knows nothing about", "Similar namesjuliet@example.com"}},
+			}, []string{"Nothing is known about", "Similar namesjuliet@example.com"}},
 		} {
 			o := &operator{t: t, s: s}
 			o.open("")

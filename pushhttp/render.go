@@ -13,6 +13,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/metrics"
 )
 
@@ -76,14 +77,6 @@ func (p *Handler) node() string {
 		return ""
 	}
 	return " at this node"
-}
-
-// server returns the words with which a sentence about this server begins.
-func (p *Handler) server() string {
-	if p.cfg.Cluster == nil {
-		return "This server"
-	}
-	return "This node"
 }
 
 // page returns the fields that all pages have. name is the page's template.
@@ -253,15 +246,6 @@ func visible(s string) string {
 // fillers are letters that are invisible.
 var fillers = map[rune]bool{0x115f: true, 0x1160: true, 0x3164: true, 0xffa0: true, 0x2800: true}
 
-// abbreviate removes the middle of a name that has more than n characters.
-func abbreviate(s string, n int) string {
-	r := []rune(s)
-	if len(r) <= n {
-		return s
-	}
-	return string(r[:n*2/3]) + "…" + string(r[len(r)-n/3+1:])
-}
-
 // nameHTML returns a name as HTML. The HTML element keeps a name that is
 // written from right to left from changing the order of the text around it. If
 // the name is shortened, the title contains all of it.
@@ -274,7 +258,7 @@ var breaks = strings.NewReplacer("@", "@<wbr>", ".", ".<wbr>")
 
 func nameOf(s string, n int) template.HTML {
 	v := visible(s)
-	cut := abbreviate(v, n)
+	cut := words.Abbreviate(v, n)
 	title := ""
 	if cut != v {
 		title = ` title="` + template.HTMLEscapeString(v) + `"`

@@ -130,7 +130,6 @@ var serviceWords = map[string]struct {
 	mood  string
 	now   string // follows the name of the service
 	since string // stands between the name and "since"
-	began string // describes the change to this state
 	drawn string // the class in a chart
 }{
 	serviceAnswers:   {mood: "good", now: "answers"},
@@ -143,35 +142,30 @@ var serviceWords = map[string]struct {
 		mood:  "bad",
 		now:   "refuses everything",
 		since: "has refused everything",
-		began: "began to refuse everything",
 		drawn: "refuses",
 	},
 	serviceSilent: {
 		mood:  "bad",
 		now:   "does not answer",
 		since: "has not answered",
-		began: "stopped answering",
 		drawn: "silent",
 	},
 	serviceStray: {
 		mood:  "bad",
 		now:   "replies from another address",
 		since: "has replied from another address",
-		began: "began to reply from another address",
 		drawn: "silent",
 	},
 	serviceUnreached: {
 		mood:  "bad",
 		now:   "is not reached",
 		since: "has not been reached",
-		began: "could no longer be reached",
 		drawn: "unreached",
 	},
 	serviceNoWayBack: {
 		mood:  "bad",
 		now:   "cannot connect back",
 		since: "has been unable to connect back",
-		began: "could no longer connect back",
 		drawn: "silent",
 	},
 }

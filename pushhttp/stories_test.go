@@ -77,6 +77,7 @@ func TestScenarios(t *testing.T) {
 							p.end, p.condition = at, "accepted"
 						default:
 							p.end = at
+							p.partly = slices.Contains(r.Accepted[:], true)
 							p.condition = cmp.Or(r.Condition, missingReplies[r.Failure], noAnswer)
 						}
 					},

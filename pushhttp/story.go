@@ -273,8 +273,7 @@ func saidIn(n *push.Notification, p *push.Policy) string {
 	}
 	return "The notification only said “New Message!” or something similar, " +
 		"because this server does not send texts to push services (Policy.IncludeBody). " +
-		"The app fetches the text itself. If the phone never shows the text, " +
-		"check whether it lets the app run in the background."
+		"If the phone never shows the text, let the app run in the background to fetch it."
 }
 
 // Explanation describes what happened to a message for each device of its

@@ -194,8 +194,7 @@ func (s *sums) accepted(v *service, at time.Time, name string) {
 // database is down.
 func (s *sums) failed(v *service, at time.Time, name string) {
 	if v.down(at) {
-		state := downStates[v.streak.last.fault]
-		s.recordTrouble(v, serviceWords[state].began, v.streak.since, name)
+		s.recordTrouble(v, serviceWords[downStates[v.streak.last.fault]].now, v.streak.since, name)
 	}
 }
 

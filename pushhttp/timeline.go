@@ -222,10 +222,11 @@ func (a *accountInfo) actionEntry(l *line) entry {
 func (a *accountInfo) effectEntry(l *line) entry {
 	n := note{Mood: l.mood(), Device: a.names.of(l.key)}
 	if l.kind == isChange {
-		n.Text = changeText(l)
+		n.Text = changeSentence(l, "the device").String()
 		return entry{Kind: "other", Title: "registration " + l.change.String(), Notes: []note{n}}
 	}
-	n.Text = withDetail(plural(int(l.count), "stanza")+" dropped: "+l.reason.Sentence(), l.text)
+	n.Text = plural(int(l.count), "stanza") + " dropped: " + l.reason.Sentence() +
+		inBrackets(l.text).String()
 	return entry{Kind: "other", Title: "dropped", Notes: []note{n}}
 }
 
@@ -243,14 +244,6 @@ func outcomeText(o push.Outcome) string { return cmp.Or(outcomeTexts[o], o.Strin
 
 // errorOf returns the type and condition of the error that a publish got.
 func errorOf(l *line) string { return strings.Trim(l.extra+"/"+l.text, "/") }
-
-// withDetail adds a detail in brackets to a text.
-func withDetail(text, detail string) string {
-	if detail == "" {
-		return text
-	}
-	return text + " (" + detail + ")"
-}
 
 // mood says how the pages mark the line: "good", "wait", "bad", or "" for no
 // mark.
@@ -296,15 +289,6 @@ func (e *entry) hasTrouble() bool {
 		}
 	}
 	return slices.ContainsFunc(e.Notes, isBad)
-}
-
-// changeText returns a sentence about the change of a device.
-func changeText(l *line) string {
-	if l.operator {
-		return "switched off by the operator " + l.text
-	}
-	what := strings.Replace(l.change.String(), "removed", "switched off", 1)
-	return withDetail(what+": "+l.reason.Sentence(), l.text)
 }
 
 // linesOf returns the lines of the given events, with their publishes and the

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -46,6 +47,7 @@ type seenEvent struct {
 }
 
 type seenPublish struct {
+	partly bool // whether some parts were accepted although the publish failed
 	push.Notification
 	at, end time.Time
 	// condition is "" while there is no reply, and "accepted" after success.
@@ -164,6 +166,11 @@ func (w *witness) tries(k push.Key, id string) (certain, possible []*seenPublish
 					p.Body == id && !precedes
 				may = may || listed || p.Count > len(p.Events)
 			}
+		}
+		if (sure || may) && p.partly {
+			part := *p
+			part.condition = "accepted"
+			possible = append(possible, &part)
 		}
 		if sure {
 			certain = append(certain, p)
@@ -358,7 +365,7 @@ func compareColumns(s *scene, page string, rows []shownRow) {
 				strings.NewReplacer("(", "", ")", "").Replace(a.Name))
 			if len(heads) > 1 {
 				require.NotEmpty(s.t, marks)
-				assert.Equal(s.t, abbreviate(a.Name, maxName), heads[marks[0][1]],
+				assert.Equal(s.t, words.Abbreviate(a.Name, maxName), heads[marks[0][1]],
 					"column of %s", row.ID)
 				marks = marks[1:]
 			}

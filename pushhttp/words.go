@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file contains the sentences for reasons and outcomes, and the type
@@ -20,10 +21,9 @@ import (
 
 var movedWord = word{
 	mark: MarkMoved,
-	text: "This server has no waiting notification for {device} any more. " +
-		"Its history does not say what happened to the notification. " +
-		"Another node may have taken over the user.",
-	next: "If this server belongs to a cluster, look up the user on the other nodes.",
+	text: "This server has no waiting notification for {device} any more, " +
+		"and its history does not say why.",
+	next: "In a cluster, another node may have taken over the user. Look up the user there.",
 }
 
 // These words describe results that have no Reason or Outcome of their own.
@@ -135,53 +135,43 @@ var reasonWords = map[push.Reason]word{
 			"another one.",
 	},
 
+	// The reasons to notify have the mark MarkWaiting.
 	push.ReasonUnacknowledged: {
-		mark: MarkWaiting,
 		text: "{device} is connected, but did not confirm the message in time. " +
 			"So it gets a notification.",
 	},
 	push.ReasonConnectionLost: {
-		mark: MarkWaiting,
 		text: "{device} lost its connection before it confirmed the message. " +
 			"So it gets a notification.",
 	},
 	push.ReasonQueued: {
-		mark: MarkWaiting,
 		text: "{device} is asleep. This server keeps the message for it and sends it a " +
 			"notification.",
 	},
 	push.ReasonNoSession: {
-		mark: MarkWaiting,
 		text: "{device} is not connected, so it gets a notification.",
 	},
 	push.ReasonOffline: {
-		mark: MarkWaiting,
 		text: "No connected device could receive the message, so {device} gets a notification.",
 	},
 	push.ReasonGroupchat: {
-		mark: MarkWaiting,
 		text: "{device} is not in the room, so it gets a notification.",
 	},
 	push.ReasonCall: {
-		mark: MarkWaiting,
 		text: "This is a call. {device} gets a notification at once, even if it is connected.",
 	},
 	push.ReasonPing: {
-		mark: MarkWaiting,
 		text: "Somebody asked this server to wake {device}.",
 	},
 	push.ReasonWake: {
-		mark: MarkWaiting,
 		text: "{device} has been asleep for a long time. " +
 			"This server wakes it before its connection expires.",
 	},
 	push.ReasonAway: {
-		mark: MarkWaiting,
 		text: "The user is away from all connected devices. " +
 			"The app on {device} asked for notifications in this case.",
 	},
 	push.ReasonCallEnded: {
-		mark: MarkWaiting,
 		text: "The call is over, or the user took it on another device. " +
 			"{device} gets a silent notification, so that it stops ringing.",
 	},
@@ -207,10 +197,6 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonReplaced: {
 		mark: MarkUnaware,
 		text: "The app on {device} has got a new device token. This was the old one.",
-	},
-	push.ReasonNothing: {
-		mark: MarkUnaware,
-		text: "{device} had confirmed all messages, so it needs no notification.",
 	},
 	push.ReasonLive: {
 		mark: MarkShown,
@@ -302,12 +288,6 @@ var reasonWords = map[push.Reason]word{
 		mark: MarkUndecided,
 		text: "This server could not read the user’s devices from the database, " +
 			"so nobody was notified.",
-		next: checkDatabase,
-	},
-	push.ReasonDeferred: {
-		mark: MarkUndecided,
-		text: "The database does not answer, so this server does not know the user’s devices " +
-			"yet. It decides which devices to notify when the database answers again.",
 		next: checkDatabase,
 	},
 
@@ -425,8 +405,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonLimit: {
 		mark: MarkOff,
 		text: "The user has more devices than this server allows, so it switched off {device}.",
-		next: "Opening the app switches this device on again. " +
-			"Another device may then be switched off.",
+		next: openApp + " Another device may then be switched off.",
 	},
 	push.ReasonRevoked: {
 		mark: MarkOff,
@@ -616,10 +595,12 @@ func detailText(detail string) sentence {
 
 // wordOf returns the word for a reason.
 func wordOf(r push.Reason) word {
-	if w, ok := reasonWords[r]; ok {
-		return w
+	w, ok := reasonWords[r]
+	if !ok {
+		return word{mark: MarkUnaware, text: capital(r.Sentence()) + "."}
 	}
-	return word{mark: MarkUnaware, text: capital(r.Sentence()) + "."}
+	w.mark = cmp.Or(w.mark, MarkWaiting)
+	return w
 }
 
 // faultWords explains a publish that the push service has not answered.
@@ -677,13 +658,13 @@ func phrase(text string, args ...any) sentence {
 		if i%2 == 1 {
 			mood = "bad"
 		}
-		for j, words := range strings.Split(part, "%v") {
+		for j, between := range strings.Split(part, "%v") {
 			if j > 0 {
 				s = append(s, pieces(args[0])...)
 				args = args[1:]
 			}
-			if words != "" {
-				s = append(s, piece{Text: words, Mood: mood})
+			if between != "" {
+				s = append(s, piece{Text: between, Mood: mood})
 			}
 		}
 	}
@@ -816,17 +797,8 @@ func span(d time.Duration) string {
 	return fmt.Sprintf("%d d", d/aDay)
 }
 
-// plural returns a number with a noun, such as "1 device" or "2 devices". The
-// plural of the noun is needed only if it is not the singular with an s.
-func plural(n int, singular string, irregular ...string) string {
-	switch {
-	case n == 1:
-		return "1 " + singular
-	case len(irregular) > 0:
-		return strconv.Itoa(n) + " " + irregular[0]
-	}
-	return strconv.Itoa(n) + " " + singular + "s"
-}
+// plural is used in most sentences, so it has a short name.
+var plural = words.Plural
 
 // percent returns n as a percentage of all.
 func percent(n, all uint64) string {

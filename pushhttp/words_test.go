@@ -23,13 +23,13 @@ var engineWords = []string{
 }
 
 // ofSessions contains the reasons for changes of devices and connections. They
-// are never the reason for a Decision about a message.
+// are never the reason for a reported Decision about a message.
 var ofSessions = []push.Reason{
 	push.ReasonNone, push.ReasonEnabled, push.ReasonReenabled, push.ReasonClientID,
 	push.ReasonResource, push.ReasonRecovered,
 	push.ReasonAsleep, push.ReasonWoken, push.ReasonNewerSession, push.ReasonNewerEnded,
 	push.ReasonRestored, push.ReasonOperator,
-	push.ReasonUnknownStanza, push.ReasonTooManySessions,
+	push.ReasonUnknownStanza, push.ReasonTooManySessions, push.ReasonNothing, push.ReasonDeferred,
 }
 
 // TestReasonAndOutcomeWords checks that each reason and each outcome has a
@@ -64,8 +64,8 @@ func TestReasonAndOutcomeWords(t *testing.T) {
 	// Check all reasons that have a token.
 	n := 0
 	for r := push.Reason(0); !strings.HasPrefix(r.String(), "reason("); r++ {
-		if w, ok := reasonWords[r]; !slices.Contains(ofSessions, r) {
-			check(r.String(), w, ok)
+		if _, ok := reasonWords[r]; !slices.Contains(ofSessions, r) {
+			check(r.String(), wordOf(r), ok)
 			n++
 		}
 	}

@@ -36,6 +36,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -213,8 +214,8 @@ func eachRecord(read *trace.Reader, step func(*trace.Record) error) error {
 // reportMissing reports missing and skipped lines of a trace.
 func reportMissing(read *trace.Reader, stderr io.Writer) {
 	if n := read.Torn(); n > 0 {
-		warnf(stderr, "%s %s in the middle and %s left out",
-			plural(n, "line"), verb(n, "ends", "end"), verb(n, "was", "were"))
+		warnf(stderr, "%s left out",
+			words.Plural(n, "line ends in the middle and was", "lines end in the middle and were"))
 	}
 	middle, end := read.Missing()
 	if end > 0 {
@@ -234,8 +235,7 @@ func reportMissing(read *trace.Reader, stderr io.Writer) {
 func reportIncomparable(r *trace.Replay, stderr io.Writer) {
 	if n := r.Incomparable(); n > 0 {
 		warnf(stderr, "%s not compared with what was recorded: "+
-			"something waited for %s when the recording began",
-			are(n, "account"), verb(n, "it", "them"))
+			"a notification was waiting when the recording began", are(n, "account"))
 	}
 }
 

@@ -329,8 +329,7 @@ func TestServe(t *testing.T) {
 	w, err := readAll(in, nil, &stderr)
 	require.NoError(t, err)
 	assert.Empty(t, stderr.String())
-	pages, err := w.pages()
-	require.NoError(t, err)
+	pages := w.pages
 	get := func(path string) string {
 		r := httptest.NewRequest("GET", "http://localhost/"+path, nil)
 		r.RemoteAddr = "127.0.0.1:1"
@@ -367,8 +366,7 @@ func TestServeNegativeTimes(t *testing.T) {
 	} {
 		w, err := readAll(strings.NewReader(text), nil, &bytes.Buffer{})
 		require.NoError(t, err)
-		pages, err := w.pages()
-		require.NoError(t, err)
+		pages := w.pages
 		for _, path := range []string{
 			"", "account?jid=" + account, "services", "accounts", "service?name=push.example.net",
 			"service?name=push.localhost",
@@ -470,7 +468,7 @@ func TestReplayWithPendingNotifications(t *testing.T) {
 	status, out, stderr := command(t, "", "-trouble", afterRestart(t))
 	assert.Zero(t, status, stderr)
 	assert.NotContains(t, out, "≠")
-	assert.Contains(t, stderr, "20 accounts are not compared with what was recorded: something waited for them when the recording began")
+	assert.Contains(t, stderr, "20 accounts are not compared with what was recorded: a notification was waiting when the recording began")
 }
 
 // TestReplayWithoutFirstLines checks that a recording without its first
@@ -561,7 +559,7 @@ func TestFlags(t *testing.T) {
 		"since":   {[]string{"1s", "0", "00:00", "1970-01-01T00:00:00Z"}, map[string]string{"yesterday": "neither a duration", "25:00": "neither"}, nil},
 		"until":   {[]string{"1s", "-1s", "1000", "00:01"}, map[string]string{"": "neither a duration"}, nil},
 		"zone":    {[]string{"Local", "Europe/Berlin"}, map[string]string{"Mars": "no such time zone"}, nil},
-		"why":     {[]string{"", "m1", "juliet@example.com"}, map[string]string{"m9": "This server knows nothing about"}, nil},
+		"why":     {[]string{"", "m1", "juliet@example.com"}, map[string]string{"m9": "Nothing is known about"}, nil},
 		"serve":   {nil, map[string]string{"nonsense": "address", "127.0.0.1:99999": "port"}, nil}, // see TestServe
 		"policy":  {[]string{"MinInterval=-1s", "max-resume=3d", "delay=off", "Expire=0", "expire_ms=0", "SkipPlain=T", "StandIn=a_ms=b", "Services=push.example.net:20s"}, map[string]string{"Expire=-1s": "Policy.Expire", "x": "NAME=VALUE", "MinInterval=30": "with a unit", "SkipPlain=perhaps": "yes or no", "Grase=1m": "nearest is Grace", "Grace=t": `not "t"`}, nil},
 	}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/signal"
@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
 )
@@ -35,6 +36,7 @@ type replayedTrace struct {
 	mu      sync.Mutex
 	replay  *trace.Replay
 	history *pushhttp.History
+	pages   *pushhttp.Handler
 	host    string // the server's domain
 	// differences is nil if the trace does not contain decisions.
 	differences []pushhttp.Difference
@@ -80,16 +82,17 @@ func readAll(src io.Reader, policy settings, stderr io.Writer) (*replayedTrace, 
 	if n := w.replay.Differences(); n > 0 {
 		warnf(stderr, "this version makes a different decision than recorded in %s; "+
 			"the pages show the decisions of this version "+
-			"(pushreplay -trouble lists the differences)", plural(n, "place"))
+			"(pushreplay -trouble lists the differences)", words.Plural(n, "place"))
 	}
-	return w, nil
+	w.pages, err = pushhttp.New(pushhttp.Config{
+		Engine: w, History: w.history, LoopbackDevelopment: true, ReadOnly: true,
+		Differences: w.differences, Now: func() time.Time { return w.lastTime },
+	})
+	return w, err
 }
 
-// errRecording is returned for actions, which are not possible in a recording.
-var errRecording = errors.New("this is a recording")
-
 func (w *replayedTrace) Handle(context.Context, push.Event) (push.Decision, error) {
-	return push.Decision{}, errRecording
+	return push.Decision{}, errors.New("this is a recording")
 }
 
 // Host returns the server's domain. With it, the pages can look up users by
@@ -138,10 +141,6 @@ func serve(src io.Reader, o options, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	pages, err := w.pages()
-	if err != nil {
-		return err
-	}
 	l, err := net.Listen("tcp", o.serve)
 	if err != nil {
 		return err
@@ -149,20 +148,12 @@ func serve(src io.Reader, o options, stderr io.Writer) error {
 	fmt.Fprintf(stderr, "http://%s/   until interrupted\n", l.Addr())
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	s := &http.Server{Handler: pages, ReadHeaderTimeout: 10 * time.Second}
-	go func() {
-		<-ctx.Done()
-		s.Close()
-	}()
+	s := &http.Server{Handler: w.pages, ReadHeaderTimeout: 10 * time.Second}
+	context.AfterFunc(ctx, func() { s.Close() })
 	if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
-}
-
-func (w *replayedTrace) pages() (*pushhttp.Handler, error) {
-	return pushhttp.New(pushhttp.Config{Engine: w, History: w.history, LoopbackDevelopment: true,
-		ReadOnly: true, Differences: w.differences, Now: func() time.Time { return w.lastTime }})
 }
 
 // explainQuery implements the flag -why. It explains what happened to a
@@ -177,16 +168,11 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 	if all := w.history.Explain(o.why); len(all) > 0 {
 		return printExplanations(all, o, stdout, stderr), nil
 	}
-	pages, err := w.pages()
-	if err != nil {
-		return 2, err
-	}
-	zone := o.zone.String()
-	at := "find?" + url.Values{"q": {o.why}, "tz": {zone}}.Encode()
+	at := "find?" + url.Values{"q": {o.why}, "tz": {o.zone.String()}}.Encode()
 	var p lookupPage
 	for range 3 { // the look-up redirects to a page, which can redirect to the correct spelling
-		code, to := p.get(pages, at)
-		if code != http.StatusSeeOther {
+		to, _, _ := strings.Cut(p.get(w.pages, at), "#")
+		if to == "" {
 			break
 		}
 		at = to
@@ -264,32 +250,17 @@ type lookupPage struct {
 	}
 }
 
-// get calls the handler of a page and stores the page in f. It returns the
-// status code, and the target if the page is a redirect.
-func (f *lookupPage) get(pages http.Handler, path string) (code int, to string) {
-	r, err := http.NewRequest(http.MethodGet, "http://localhost/"+path, nil)
-	if err != nil {
-		return http.StatusNotFound, ""
-	}
+// get calls the handler of a page and stores the page in f. If the page is a
+// redirect, get returns its target.
+func (f *lookupPage) get(pages http.Handler, path string) (to string) {
+	r := httptest.NewRequest(http.MethodGet, "http://localhost/"+path, nil)
 	r.RemoteAddr = "127.0.0.1:1"
 	r.Header.Set("Accept", "application/json")
-	w := answer{header: make(http.Header), code: http.StatusOK}
-	pages.ServeHTTP(&w, r)
-	*f = lookupPage{}
-	_ = json.Unmarshal(w.body.Bytes(), f) // a redirect has no body
-	return w.code, w.header.Get("Location")
+	w := httptest.NewRecorder()
+	pages.ServeHTTP(w, r)
+	_ = json.Unmarshal(w.Body.Bytes(), f) // a redirect has no body
+	return w.Header().Get("Location")
 }
-
-// answer is an http.ResponseWriter that stores the response.
-type answer struct {
-	header http.Header
-	code   int
-	body   bytes.Buffer
-}
-
-func (a *answer) Header() http.Header         { return a.header }
-func (a *answer) Write(p []byte) (int, error) { return a.body.Write(p) }
-func (a *answer) WriteHeader(code int)        { a.code = code }
 
 func (f *lookupPage) print(zone *time.Location, w io.Writer) {
 	for _, text := range []string{f.Summary, f.NotKept} {

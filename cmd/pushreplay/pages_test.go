@@ -58,10 +58,8 @@ func TestPagesEndWithTrace(t *testing.T) {
 	defer in.Close()
 	w, err := readAll(in, nil, io.Discard)
 	require.NoError(t, err)
-	pages, err := w.pages()
-	require.NoError(t, err)
 	var p lookupPage
-	p.get(pages, "")
+	p.get(w.pages, "")
 	// Later, the notifications of one of these devices get no answer.
 	assert.Regexp(t, "^Nobody is waiting, but 2 devices get errors", p.Summary)
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -102,15 +103,15 @@ func (v *textView) end(missing, differences int) {
 	if v.filtered {
 		title = "Summary of the selected lines"
 	}
-	fmt.Fprintf(w, "\n%s  %s on %s in %v\n", c.paint(c.bold, title), plural(s.events, "event"),
-		plural(len(s.accounts), "account"),
+	fmt.Fprintf(w, "\n%s  %s on %s in %v\n", c.paint(c.bold, title), words.Plural(s.events, "event"),
+		words.Plural(len(s.accounts), "account"),
 		(time.Duration(s.last-s.first) * time.Millisecond).Round(time.Second))
 	total := s.publishes["urgent"] + s.publishes["important"] + s.publishes["plain"]
-	publishes := fmt.Sprintf("%d %s", total, verb(total, "publish", "publishes"))
+	publishes := words.Plural(total, "publish", "publishes")
 	fmt.Fprintf(w, "\n  %s→ %s%s: %d urgent, %d important, %d plain; sent again %s\n", c.cyan,
 		publishes, c.off,
 		s.publishes["urgent"], s.publishes["important"], s.publishes["plain"],
-		plural(s.retries, "time"))
+		words.Plural(s.retries, "time"))
 	table(w, c.green, c.off, "✓ notified, by reason", s.notifiedBy)
 	table(w, c.red, c.off, "✗ not notified, by reason", s.skippedBy)
 	table(w, c.yellow, c.off, "⌫ dropped, by reason", s.drops)
@@ -118,7 +119,7 @@ func (v *textView) end(missing, differences int) {
 	switch {
 	case differences > 0:
 		fmt.Fprintf(w, "\n  %s≠ %s from what was recorded%s\n", c.red,
-			plural(differences, "difference"), c.off)
+			words.Plural(differences, "difference"), c.off)
 	case s.recorded && missing > 0:
 		fmt.Fprintf(w, "\n  What is there is decided and sent as it was recorded; %s missing.\n",
 			are(missing, "line"))

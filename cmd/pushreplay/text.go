@@ -11,6 +11,8 @@ import (
 	"unicode"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/textfile"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -50,12 +52,7 @@ func wantColor(when string, w io.Writer) bool {
 	case "never":
 		return false
 	}
-	f, ok := w.(*os.File)
-	if !ok || os.Getenv("NO_COLOR") != "" || os.Getenv("TERM") == "dumb" {
-		return false
-	}
-	st, err := f.Stat()
-	return err == nil && st.Mode()&os.ModeCharDevice != 0
+	return textfile.IsTerminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
 }
 
 func (v *textView) printf(format string, args ...any) {
@@ -152,8 +149,7 @@ func (v *textView) describeEvent(e push.Event) string {
 		return who + " " + e.Chat + " up to " + printable(e.UpTo)
 	case push.ChatChanged:
 		return who + " " + e.Chat
-	case push.SessionClose, push.SessionActive, push.HibernationEnd, push.Ping, push.AccountRemoved:
-		return who
+	default:
 	}
 	return who
 }
@@ -183,7 +179,7 @@ func (v *textView) stanzas(sts []push.Stanza) string {
 		if st.From != "" {
 			b.WriteString(" from " + printable(st.From))
 		}
-		fmt.Fprintf(&b, "%s %s%s", v.c.dim, printable(abbreviate(st.ID)), v.c.off)
+		fmt.Fprintf(&b, "%s %s%s", v.c.dim, printable(words.Abbreviate(st.ID, 48)), v.c.off)
 	}
 	return b.String()
 }
@@ -217,7 +213,7 @@ func (v *textView) describeLine(l *trace.Line) string {
 		return v.describeDecision(l)
 	case "publish":
 		text := fmt.Sprintf("%s %s: %s, %s", c.paint(c.cyan, "→  publish"), accountAndDevice(l),
-			c.paint(v.classColor(l.Class), l.Class), plural(*l.Count, "stanza"))
+			c.paint(v.classColor(l.Class), l.Class), words.Plural(*l.Count, "stanza"))
 		if l.Try > 1 {
 			text += fmt.Sprintf(", try %d", l.Try)
 		}
@@ -232,7 +228,7 @@ func (v *textView) describeLine(l *trace.Line) string {
 		return text + ": " + l.Text + detail(l.Detail)
 	case "drop":
 		text := fmt.Sprintf("%s %s: %s, %s", c.paint(c.yellow, "⌫  dropped"), accountAndDevice(l),
-			plural(*l.Count, "stanza"), l.Text)
+			words.Plural(*l.Count, "stanza"), l.Text)
 		return text + detail(l.Detail) + v.dim("  of "+numbers(l.Events))
 	case "difference":
 		text := "≠  "
@@ -283,7 +279,7 @@ func key(service, node string) string {
 	if node == "" {
 		return printable(service)
 	}
-	return printable(service) + "/" + printable(abbreviate(node))
+	return printable(service) + "/" + printable(words.Abbreviate(node, 48))
 }
 
 func detail(s string) string {
@@ -312,33 +308,8 @@ func numbers(events []uint64) string {
 	return b.String()
 }
 
-// plural returns a number with its noun, such as "2 lines".
-func plural(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return strconv.Itoa(n) + " " + what + "s"
-}
-
-// verb returns the form of a word for n things.
-func verb(n int, one, more string) string {
-	if n == 1 {
-		return one
-	}
-	return more
-}
-
 // are returns the beginning of a sentence, such as "2 lines are".
-func are(n int, what string) string { return plural(n, what) + " " + verb(n, "is", "are") }
-
-// abbreviate removes the middle of a long name.
-func abbreviate(s string) string {
-	r := []rune(s)
-	if len(r) <= 48 {
-		return s
-	}
-	return string(r[:24]) + "…" + string(r[len(r)-20:])
-}
+func are(n int, what string) string { return words.Plural(n, what+" is", what+"s are") }
 
 // printable replaces control characters, so that text from a trace cannot
 // control the terminal.

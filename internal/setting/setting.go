@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // Fields iterates over the names and values of the exported fields of the
@@ -48,7 +50,7 @@ func Find(p any, name string) (string, reflect.Value, error) {
 			return field, v, nil
 		}
 		// Prefer a name that contains the other, as IncludeBody does "body".
-		d := distance(have, want)
+		d := words.Distance(have, want)
 		if !strings.Contains(have, want) && !strings.Contains(want, have) {
 			d *= 3
 		}
@@ -59,27 +61,6 @@ func Find(p any, name string) (string, reflect.Value, error) {
 	}
 	err := fmt.Errorf("unknown setting %.64q; the nearest is %s", name, nearest)
 	return "", reflect.Value{}, err
-}
-
-// distance returns the Levenshtein distance of a and b.
-func distance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0]++
-		for j := range len(b) {
-			if a[i] != b[j] {
-				diagonal++
-			}
-			above := row[j+1]
-			row[j+1] = min(diagonal, row[j]+1, above+1)
-			diagonal = above
-		}
-	}
-	return row[len(b)]
 }
 
 // IsDefault reports whether text asks for the default.
@@ -94,10 +75,10 @@ func IsNo(text string) bool { return isOneOf(text, "no", "off", "false", "0") }
 // IsNone reports whether text is the word "none".
 func IsNone(text string) bool { return isOneOf(text, "none") }
 
-// isOneOf reports whether text is one of the words, in any case and with any
+// isOneOf reports whether text is in the list, in any case and with any
 // spaces around it.
-func isOneOf(text string, words ...string) bool {
-	return slices.Contains(words, strings.ToLower(strings.TrimSpace(text)))
+func isOneOf(text string, list ...string) bool {
+	return slices.Contains(list, strings.ToLower(strings.TrimSpace(text)))
 }
 
 // Parse sets f, which is a string, bool, int or time.Duration, to the value of

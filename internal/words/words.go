@@ -1,7 +1,8 @@
-// Package words searches for words in texts, and shortens texts.
+// Package words searches for words in texts, and prepares texts for people.
 package words
 
 import (
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -175,4 +176,46 @@ func Prefix(s string, n int) string {
 		n--
 	}
 	return s[:n]
+}
+
+// Abbreviate removes the middle of a name that has more than n characters.
+func Abbreviate(s string, n int) string {
+	r := []rune(s)
+	if len(r) <= n {
+		return s
+	}
+	return string(r[:n*2/3]) + "…" + string(r[len(r)-n/3+1:])
+}
+
+// Plural returns a number with a noun, such as "1 device" or "2 devices". The
+// plural of the noun is needed only if it is not the singular with an s.
+func Plural(n int, singular string, irregular ...string) string {
+	switch {
+	case n == 1:
+		return "1 " + singular
+	case len(irregular) > 0:
+		return strconv.Itoa(n) + " " + irregular[0]
+	}
+	return strconv.Itoa(n) + " " + singular + "s"
+}
+
+// Distance returns the Levenshtein distance of a and b.
+func Distance(a, b string) int {
+	row := make([]int, len(b)+1)
+	for j := range row {
+		row[j] = j
+	}
+	for i := range len(a) {
+		diagonal := row[0]
+		row[0]++
+		for j := range len(b) {
+			if a[i] != b[j] {
+				diagonal++
+			}
+			above := row[j+1]
+			row[j+1] = min(diagonal, row[j]+1, above+1)
+			diagonal = above
+		}
+	}
+	return row[len(b)]
 }

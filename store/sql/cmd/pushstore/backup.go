@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/sqlite"
 )
@@ -74,12 +75,12 @@ func (c *cli) backup(ctx context.Context, s *sqlstore.Store, file string) error 
 		if err := os.Rename(file, kept); err != nil {
 			return err
 		}
-		defer c.printf("The old backup, with %s, is now %s\n", plural(old, "registration"), kept)
+		defer c.printf("The old backup, with %s, is now %s\n", words.Plural(old, "registration"), kept)
 	}
 	if err := os.Rename(made, file); err != nil {
 		return err
 	}
-	c.printf("%s written to %s\n", plural(n, "registration"), file)
+	c.printf("%s written to %s\n", words.Plural(n, "registration"), file)
 	return nil
 }
 
@@ -109,21 +110,27 @@ func (c *cli) findBackup(ctx context.Context, file string) (n int, exists bool, 
 		return 0, false, err
 	}
 	defer db.Close()
-	var tables int
-	query := "SELECT count(*), (SELECT count(*) FROM sqlite_master WHERE type = 'table' " +
-		"AND name NOT GLOB 'sqlite_*') FROM " + c.prefix + "registrations"
-	err = db.QueryRowContext(ctx, query).Scan(&n, &tables)
-	if err == nil && tables > backupTables {
-		err = errors.New("it has other tables too")
-	}
+	n, err = c.count(ctx, db, file)
 	if err != nil {
-		return 0, false, fmt.Errorf("%s is not a backup (%w); nothing was changed", file, err)
+		return 0, false, err
+	}
+	var other string
+	const query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB " +
+		"'sqlite_*' AND name NOT IN ($1||'registrations', $1||'kept', $1||'schema')"
+	if db.QueryRowContext(ctx, query, c.prefix).Scan(&other) != sql.ErrNoRows {
+		return 0, false, fmt.Errorf("%s is not a backup: it has the table %q", file, other)
 	}
 	return n, true, nil
 }
 
-// backupTables is the number of tables that a Store has.
-const backupTables = 3
+// count returns the number of registrations in an SQLite file.
+func (c *cli) count(ctx context.Context, db *sql.DB, file string) (n int, err error) {
+	err = db.QueryRowContext(ctx, "SELECT count(*) FROM "+c.prefix+"registrations").Scan(&n)
+	if err != nil {
+		return 0, fmt.Errorf("%s is not a backup (%w); nothing was changed", file, err)
+	}
+	return n, nil
+}
 
 // restore replaces all data of s with the data of a file, and does not change
 // the file. If there is a write-ahead log beside the file, restore reads the
@@ -146,10 +153,9 @@ func (c *cli) restore(ctx context.Context, s *sqlstore.Store, file string) error
 		return err
 	}
 	defer db.Close()
-	var n int
-	err = db.QueryRowContext(ctx, "SELECT count(*) FROM "+c.prefix+"registrations").Scan(&n)
+	n, err := c.count(ctx, db, file)
 	if err != nil {
-		return fmt.Errorf("%s is not a backup (%w); nothing was changed", file, err)
+		return err
 	}
 	if n == 0 {
 		c.warn(file + " has no registrations, so no phone will be notified")
@@ -167,7 +173,7 @@ func (c *cli) restore(ctx context.Context, s *sqlstore.Store, file string) error
 	if _, err := s.Replace(ctx, from); err != nil {
 		return err
 	}
-	c.printf("%s written to the database\n", plural(n, "registration"))
+	c.printf("%s written to the database\n", words.Plural(n, "registration"))
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/store/sql"
 )
 
@@ -57,13 +58,13 @@ func (c *cli) importFile(ctx context.Context, s *sqlstore.Store, name string, wr
 		return fmt.Errorf("nothing was changed, because %s has errors:\n%w", name, err)
 	}
 	total := len(p)
-	c.progress.begin("comparing with the database", 0)
+	c.progress.begin("comparing with the database")
 	n, err := p.compare(ctx, s)
 	if err != nil {
 		return fmt.Errorf("nothing was changed:\n%w", err)
 	}
 	c.printf("%s has %s: %d to add, %d to replace, %d already stored",
-		name, plural(total, "registration"), len(p)-n[replaces], n[replaces], n[isStored])
+		name, words.Plural(total, "registration"), len(p)-n[replaces], n[replaces], n[isStored])
 	if n[isOutdated] > 0 {
 		c.printf(", %d older than the stored ones", n[isOutdated])
 	}
@@ -79,7 +80,7 @@ func (c *cli) importFile(ctx context.Context, s *sqlstore.Store, name string, wr
 	if err := s.ImportFrom(ctx, p.choose(c.read(ctx, "importing", file))); err != nil {
 		return err
 	}
-	c.printf("%s written to the database\n%s\n", plural(len(p), "registration"), announced)
+	c.printf("%s written to the database\n%s\n", words.Plural(len(p), "registration"), announced)
 	return nil
 }
 
@@ -108,10 +109,10 @@ func (c *cli) rereadable(ctx context.Context, f *os.File) (*io.SectionReader, fu
 			_ = os.Remove(temp.Name())
 		}
 	}
-	c.progress.begin("reading the file", 0)
+	c.progress.begin("reading the file")
 	stop := context.AfterFunc(ctx, func() { _ = f.Close() }) // ends a blocked read
 	defer stop()
-	pipe := &watchedReader{ctx: ctx, r: f, progress: c.progress}
+	pipe := &watchedReader{ctx: ctx, r: f}
 	size, err := io.Copy(temp, io.LimitReader(pipe, maxImportBytes+1))
 	if err != nil {
 		release()
@@ -124,26 +125,23 @@ func (c *cli) rereadable(ctx context.Context, f *os.File) (*io.SectionReader, fu
 // and shows its progress under the name step.
 func (c *cli) read(ctx context.Context, step string, file *io.SectionReader) entrySeq {
 	return func(yield func(entry, error) bool) {
-		c.progress.begin(step, file.Size())
+		c.progress.begin(step)
 		content := io.NewSectionReader(file, 0, file.Size())
-		entries(&watchedReader{ctx: ctx, r: content, progress: c.progress})(yield)
+		entries(&watchedReader{ctx: ctx, r: content})(yield)
 	}
 }
 
-// A watchedReader reports its progress, and fails when its context is done.
+// A watchedReader fails when its context is done.
 type watchedReader struct {
-	ctx      context.Context
-	r        io.Reader
-	progress *progress
+	ctx context.Context
+	r   io.Reader
 }
 
 func (w *watchedReader) Read(p []byte) (int, error) {
 	if err := w.ctx.Err(); err != nil {
 		return 0, err
 	}
-	n, err := w.r.Read(p)
-	w.progress.add(n)
-	return n, err
+	return w.r.Read(p)
 }
 
 type entrySeq = iter.Seq2[entry, error]

@@ -392,8 +392,7 @@ func TestImportFromPipe(t *testing.T) {
 	require.NoError(t, w.Close())
 	dir := t.TempDir()
 	t.Setenv("TMPDIR", dir)
-	c := &cli{progress: newProgress(io.Discard)}
-	defer c.progress.end()
+	c := new(cli)
 	content, release, err := c.rereadable(t.Context(), r)
 	require.NoError(t, err)
 	defer release()
@@ -416,8 +415,7 @@ func TestImportFromStalledPipe(t *testing.T) {
 	require.NoError(t, r.SetReadDeadline(time.Now().Add(20*time.Second)))
 	ctx, interrupt := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer interrupt()
-	c := &cli{progress: newProgress(io.Discard)}
-	defer c.progress.end()
+	c := new(cli)
 	_, _, err = c.rereadable(ctx, r)
 	require.Error(t, err)
 	assert.NotErrorIs(t, err, os.ErrDeadlineExceeded)
@@ -427,14 +425,12 @@ func TestProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var terminal strings.Builder
 		p := &progress{terminal: &terminal}
-		p.begin("quick", 0)
+		p.begin("quick")
 		time.Sleep(time.Second / 2)
-		p.begin("slow", 200)
-		p.add(50)
-		time.Sleep(1500 * time.Millisecond)
-		p.end()
+		p.begin("slow")
 		time.Sleep(time.Hour)
-		assert.Equal(t, "\rslow: 1 s, 25 %\r               \r", terminal.String())
+		synctest.Wait()
+		assert.Equal(t, "slow…\n", terminal.String())
 	})
 }
 

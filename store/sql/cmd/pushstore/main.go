@@ -51,7 +51,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -92,7 +91,7 @@ var errUsage = errors.New("usage")
 // A cli is one run of the program.
 type cli struct {
 	stdout, stderr io.Writer
-	progress       *progress
+	progress       progress
 
 	flags    *flag.FlagSet
 	database string
@@ -101,7 +100,10 @@ type cli struct {
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	c := &cli{stdout: stdout, stderr: stderr, progress: newProgress(stderr)}
+	c := &cli{stdout: stdout, stderr: stderr}
+	if textfile.IsTerminal(stderr) {
+		c.progress.terminal = stderr
+	}
 	defer c.progress.end()
 	c.defineFlags()
 	if err := c.flags.Parse(args); err != nil {
@@ -245,7 +247,7 @@ func (c *cli) do(ctx context.Context, t task) error {
 		return err
 	}
 	if t.step != "" {
-		c.progress.begin(t.step, 0)
+		c.progress.begin(t.step)
 	}
 	if err := t.run(ctx, store); err != nil {
 		return err
@@ -317,76 +319,23 @@ func open(database string, create bool) (*sql.DB, *sqlstore.Dialect, error) {
 	return db, sqlstore.SQLite, err
 }
 
-// A progress shows on a terminal that a long command is still working. It
-// writes one line again and again, beginning after a second.
+// A progress tells a user at a terminal what a long command is doing.
 type progress struct {
-	terminal io.Writer
-
-	// mu guards the fields below.
-	mu          sync.Mutex
-	step        string
-	began       time.Time
-	done, total int64 // total is zero if the amount of work is unknown
-	timer       *time.Timer
-	width       int // of the line on the terminal
+	terminal io.Writer // nil if there is none
+	timer    *time.Timer
 }
 
-// newProgress returns a progress that writes to w. It writes nothing if w is
-// not a terminal.
-func newProgress(w io.Writer) *progress {
-	if f, ok := w.(*os.File); ok {
-		info, err := f.Stat()
-		if err == nil && info.Mode()&os.ModeCharDevice != 0 {
-			return &progress{terminal: w}
-		}
-	}
-	return &progress{terminal: io.Discard}
-}
-
-// begin begins a step that consists of total units of work.
-func (p *progress) begin(step string, total int64) {
+// begin begins a step, and prints its name if it takes more than a second.
+func (p *progress) begin(step string) {
 	p.end()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.step = step
-	p.began = time.Now()
-	p.done = 0
-	p.total = total
-	p.timer = time.AfterFunc(time.Second, p.show)
-}
-
-// add records that n more units of work are done.
-func (p *progress) add(n int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.done += int64(n)
-}
-
-func (p *progress) show() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.timer == nil {
-		return
+	if p.terminal != nil {
+		p.timer = time.AfterFunc(time.Second, func() { fmt.Fprintln(p.terminal, step+"…") })
 	}
-	line := fmt.Sprintf("%s: %d s", p.step, time.Since(p.began)/time.Second)
-	if p.total > 0 {
-		line += fmt.Sprintf(", %d %%", 100*p.done/p.total)
-	}
-	fmt.Fprint(p.terminal, "\r", line)
-	p.width = len(line)
-	p.timer.Reset(time.Second)
 }
 
-// end ends the current step, if there is one, and erases its line.
+// end ends the current step, if there is one.
 func (p *progress) end() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	if p.timer != nil {
 		p.timer.Stop()
-		p.timer = nil
-	}
-	if p.width > 0 {
-		fmt.Fprintf(p.terminal, "\r%*s\r", p.width, "")
-		p.width = 0
 	}
 }

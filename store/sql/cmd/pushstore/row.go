@@ -89,9 +89,9 @@ func readColumns(t *table) (header, error) {
 	h := header{tabs: t.separator == "\t"}
 	for i, c := range trimEmpty(cells, 0) {
 		name := columnName(c)
-		if new(row).field(name) == nil || slices.Contains(h.names, name) {
-			return header{}, fmt.Errorf("line %d: column %d is repeated, or is none of account, "+
-				"service, node, client, resource, enabled and options", t.start, i+1)
+		if !slices.Contains(columns, name) || slices.Contains(h.names, name) {
+			return header{}, fmt.Errorf("line %d: column %d is repeated, or is none of %s",
+				t.start, i+1, strings.Join(columns, ", "))
 		}
 		h.names = append(h.names, name)
 	}
@@ -131,13 +131,13 @@ func (h header) registration(cells []cell) (push.Registration, error) {
 		return push.Registration{}, fmt.Errorf("it has %d columns, but the header has %d",
 			len(cells), len(h.names))
 	}
-	var r row
+	r := make(row)
 	for i, c := range cells {
 		text, err := h.value(h.names[i], c)
 		if err != nil {
 			return push.Registration{}, err
 		}
-		*r.field(h.names[i]) = text
+		r[h.names[i]] = text
 	}
 	return r.registration()
 }
@@ -159,64 +159,43 @@ func (h header) value(name string, c cell) (string, error) {
 	return c.text, nil
 }
 
-// A row contains the values of a line.
-type row struct {
-	account, service, node, client, resource, enabled, options string
-}
+// A row contains the values of a line, by the names of their columns.
+type row map[string]string
 
-// field returns the field for a column, or nil if there is no such column.
-func (r *row) field(column string) *string {
-	switch column {
-	case "account":
-		return &r.account
-	case "service":
-		return &r.service
-	case "node":
-		return &r.node
-	case "client":
-		return &r.client
-	case "resource":
-		return &r.resource
-	case "enabled":
-		return &r.enabled
-	case "options":
-		return &r.options
-	}
-	return nil
-}
+var columns = []string{"account", "service", "node", "client", "resource", "enabled", "options"}
 
 // rounded matches a long number after a spreadsheet has dropped its digits.
 var rounded = regexp.MustCompile(`^\d([.,]\d+)?E\+\d+$`)
 
 // registration checks r in the same way as a client's request.
-func (r *row) registration() (push.Registration, error) {
+func (r row) registration() (push.Registration, error) {
 	var none push.Registration
-	full, err := parseJID(r.account)
+	full, err := parseJID(r["account"])
 	account := full.Bare().String()
 	if err != nil || full.Localpart() == "" {
 		return none, errors.New("account is not a JID such as juliet@example.com")
 	}
-	if rounded.MatchString(r.node) {
+	if rounded.MatchString(r["node"]) {
 		return none, errors.New(
 			"node is a number that a spreadsheet has rounded; export the file again")
 	}
-	key := push.Key{Service: strings.TrimSpace(r.service), Node: r.node}
-	enable, err := parseEnable(account, key, r.options)
+	key := push.Key{Service: strings.TrimSpace(r["service"]), Node: r["node"]}
+	enable, err := parseEnable(account, key, r["options"])
 	if err != nil {
 		return none, err
 	}
 	if len(account)+len(enable.Service)+len(enable.Node) > sqlstore.MaxKey {
 		return none, sqlstore.ErrTooLong
 	}
-	client := r.client
-	resource := cmp.Or(r.resource, full.Resourcepart())
+	client := r["client"]
+	resource := cmp.Or(r["resource"], full.Resourcepart())
 	if client == "" && resource != "" {
 		client = "/" + addr.SpelledResource(resource)
 	}
 	if len(client) > 1024 || strings.ContainsFunc(client, unicode.IsControl) {
 		return none, errors.New("client or resource is too long, or has a control character")
 	}
-	enabled, err := parseEnabled(r.enabled)
+	enabled, err := parseEnabled(r["enabled"])
 	if err != nil {
 		return none, err
 	}

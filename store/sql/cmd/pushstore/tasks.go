@@ -18,7 +18,9 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/setting"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/store/sql"
 )
 
@@ -133,7 +135,7 @@ func (c *cli) purgeTask(args []string) (task, error) {
 			return errors.New(
 				"purge needs at least one of -account, -service, -older and -disabled")
 		}
-		c.printf("%s deleted\n", plural(n, "registration"))
+		c.printf("%s deleted\n", words.Plural(n, "registration"))
 		return err
 	}
 	return task{run: run, step: "deleting", announces: true}, nil
@@ -142,8 +144,8 @@ func (c *cli) purgeTask(args []string) (task, error) {
 // parseFilter adds the flags of a filter to flags, and parses args.
 func (c *cli) parseFilter(flags *flag.FlagSet, args []string) (sqlstore.Filter, error) {
 	var f sqlstore.Filter
-	account := flags.String("account", "", "bare `JID`")
-	service := flags.String("service", "", "`JID` of the push service")
+	flags.Var((*jidFlag)(&f.Account), "account", "bare `JID`")
+	flags.Var((*jidFlag)(&f.Service), "service", "`JID` of the push service")
 	flags.BoolVar(&f.Disabled, "disabled", false, "only registrations that errors disabled")
 	var older time.Duration
 	setting.DurationVar(flags, &older, "older", 0,
@@ -157,21 +159,19 @@ func (c *cli) parseFilter(flags *flag.FlagSet, args []string) (sqlstore.Filter, 
 	if older > 0 {
 		f.Before = time.Now().Add(-older)
 	}
-	if *account != "" {
-		j, err := parseJID(*account)
-		if err != nil {
-			return f, c.refuse(err.Error())
-		}
-		f.Account = j.Bare().String()
-	}
-	if *service != "" {
-		j, err := parseJID(*service)
-		if err != nil {
-			return f, c.refuse(err.Error())
-		}
-		f.Service = j.String()
-	}
+	f.Account = addr.Bare(f.Account)
 	return f, nil
+}
+
+// jidFlag is a flag whose value is a JID in prepared form.
+type jidFlag string
+
+func (f *jidFlag) String() string { return string(*f) }
+
+func (f *jidFlag) Set(text string) error {
+	j, err := parseJID(text)
+	*f = jidFlag(j.String())
+	return err
 }
 
 func (c *cli) deleteTask(args []string) (task, error) {
@@ -199,7 +199,7 @@ func (c *cli) deleteTask(args []string) (task, error) {
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		removed, err := s.Remove(ctx, account.Bare().String(), key)
-		c.printf("%s deleted\n", plural(len(removed), "registration"))
+		c.printf("%s deleted\n", words.Plural(len(removed), "registration"))
 		if err == nil && len(removed) == 0 {
 			return push.ErrNotRegistered
 		}
@@ -210,8 +210,9 @@ func (c *cli) deleteTask(args []string) (task, error) {
 
 func (c *cli) reviveTask(args []string) (task, error) {
 	flags := c.newFlags("revive")
-	service := flags.String("service", "", "`JID` of the push service")
-	cause := flags.String("cause", "",
+	var r push.Revival
+	flags.Var((*jidFlag)(&r.Service), "service", "`JID` of the push service")
+	flags.StringVar(&r.Cause, "cause", "",
 		"only registrations disabled by this error `condition`, such as forbidden")
 	var since time.Duration
 	setting.DurationVar(flags, &since, "since", 0,
@@ -219,19 +220,14 @@ func (c *cli) reviveTask(args []string) (task, error) {
 	if err := c.parseFlags(flags, args); err != nil {
 		return task{}, err
 	}
-	if *service == "" {
+	if r.Service == "" {
 		return task{}, c.refuse("revive needs -service")
 	}
 	if since < 0 {
 		return task{}, c.refuse("-since is negative; write 24h for the last day")
 	}
-	j, err := parseJID(*service)
-	if err != nil {
-		return task{}, c.refuse(err.Error())
-	}
-	r := push.Revival{Service: j.String(), Cause: *cause}
 	// Accept the form auth/forbidden, which the inspector shows.
-	if _, condition, ok := strings.Cut(*cause, "/"); ok {
+	if _, condition, ok := strings.Cut(r.Cause, "/"); ok {
 		r.Cause = condition
 	}
 	if since > 0 {
@@ -239,7 +235,7 @@ func (c *cli) reviveTask(args []string) (task, error) {
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		accounts, err := s.Revive(ctx, r)
-		c.printf("%s with registrations that are enabled again\n", plural(len(accounts), "account"))
+		c.printf("%s with registrations that are enabled again\n", words.Plural(len(accounts), "account"))
 		if err == nil && len(accounts) == 0 {
 			return c.printCauses(ctx, s, r.Service)
 		}
@@ -263,7 +259,7 @@ func (c *cli) printCauses(ctx context.Context, s *sqlstore.Store, service string
 	}
 	for _, cause := range slices.Sorted(maps.Keys(causes)) {
 		c.printf("%q has disabled %s at %s; see -cause and -since\n",
-			cause, plural(causes[cause], "registration"), service)
+			cause, words.Plural(causes[cause], "registration"), service)
 	}
 	return nil
 }
@@ -290,19 +286,11 @@ func (c *cli) importTask(args []string) (task, error) {
 func (c *cli) reseal(ctx context.Context, s *sqlstore.Store) error {
 	n, err := s.Reseal(ctx)
 	if c.keys.Current == "" {
-		c.printf("%s decrypted, because -current names no key\n", plural(n, "row"))
+		c.printf("%s decrypted, because -current names no key\n", words.Plural(n, "row"))
 	} else {
-		c.printf("%s encrypted again\n", plural(n, "row"))
+		c.printf("%s encrypted again\n", words.Plural(n, "row"))
 	}
 	return err
-}
-
-// plural returns a number with its noun, such as "2 rows".
-func plural(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // parseJID parses a JID. It also accepts an xmpp URI, and surrounding spaces

@@ -1,0 +1,16 @@
+package textfile
+
+import (
+	"io"
+	"os"
+)
+
+// IsTerminal reports whether w is a terminal, and not a file or a pipe.
+func IsTerminal(w io.Writer) bool {
+	f, ok := w.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
