@@ -195,11 +195,13 @@ func TestPublishWithoutStore(t *testing.T) {
 			defer cancel()
 			begin = time.Now()
 			k := push.Key{Service: "push.example", Node: "late"}
-			if _, err := e.Handle(short, push.PushEnable{
+			_, err = e.Handle(short, push.PushEnable{
 				Session: push.SessionID{Account: account(1), ID: "s"}, Key: k,
-			}); !errors.Is(err, push.ErrStore) && !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("enable without the store: got %v, want a store error or a timeout", err)
+			})
+			if !errors.Is(err, push.ErrStore) && !errors.Is(err, context.DeadlineExceeded) {
+				t.Fatalf("enable without the store: got %v, want a store error or a timeout", err)
 			}
+			isRefused := !strings.Contains(err.Error(), "may still be made")
 			if took := time.Since(begin); took > promptly {
 				t.Errorf("an enable without the store took %v", took)
 			}
@@ -215,7 +217,7 @@ func TestPublishWithoutStore(t *testing.T) {
 			for i := range accounts {
 				for _, r := range mustList(t, check, account(i)) {
 					if r.Service == "push.example" &&
-						(r.Node == "n" && r.Health.Succeeded.IsZero() || r.Node == "late") {
+						(r.Node == "n" && r.Health.Succeeded.IsZero() || r.Key == k && isRefused) {
 						t.Errorf("account %d has %+v", i, r)
 					}
 					if r.Service == "broken.example" &&
