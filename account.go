@@ -2,8 +2,10 @@ package push
 
 import (
 	"slices"
+	"strings"
 	"sync"
 	"time"
+	"unique"
 
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/seen"
@@ -70,9 +72,17 @@ type Account struct {
 	loaded bool
 }
 
-// registration is a Registration with the state that the rules need.
+// registration is a Registration with the state that the rules need. A server
+// keeps one in memory for each device, so it has a smaller form of the stored
+// fields. The method stored returns them as a Registration.
 type registration struct {
-	Registration
+	Key
+	Options []Field
+	Wishes  *wishes.Wishes
+	Client  string
+	// enabled and succeeded are Registration.Enabled and Health.Succeeded.
+	enabled, succeeded instant
+
 	// notified contains the stanzas that the device was notified of.
 	notified seen.Memory
 	// pace contains the pending notifications, and decides when to send them.
@@ -99,12 +109,96 @@ type registration struct {
 	// barred is the result of Account.barredReason for the push service, or
 	// ReasonDuplicate.
 	barred Reason
-	// alerts contains the latest alert of each chat on the device, oldest first
-	// (Policy.ChatInterval).
-	alerts []chatAlert
+	// rare is usually nil.
+	rare *rareState
+}
+
+// rareState contains the fields that most registrations do not need.
+type rareState struct {
+	// health is the registration's Health, without the field Succeeded.
+	health Health
+	// countFrom is the time from which countError counts another error.
+	countFrom instant
 	// failure describes the error replies since the last success, or is nil. It
 	// is only for operators, and no rule depends on it.
 	failure *failure
+	// alerts contains the latest alert of each chat on the device, oldest first
+	// (Policy.ChatInterval).
+	alerts []chatAlert
+}
+
+// ensureRare returns r.rare, which it creates if necessary.
+func (r *registration) ensureRare() *rareState {
+	if r.rare == nil {
+		r.rare = new(rareState)
+	}
+	return r.rare
+}
+
+// pruneRare frees r.rare if it is no longer needed.
+func (r *registration) pruneRare() {
+	if x := r.rare; x != nil && x.health == (Health{}) && x.failure == nil && len(x.alerts) == 0 {
+		r.rare = nil
+	}
+}
+
+// stored returns the Registration of r, which belongs to the given account. The
+// times Enabled and Succeeded are in UTC.
+func (r *registration) stored(account string) Registration {
+	return Registration{
+		Account: account, Key: r.Key, Options: r.Options, Wishes: r.Wishes, Client: r.Client,
+		Enabled: r.enabled.time().UTC(), Health: r.health(),
+	}
+}
+
+// setStored is the inverse of stored. It does not change the key.
+func (r *registration) setStored(n Registration) {
+	r.Options = n.Options
+	r.Wishes = n.Wishes
+	r.Client = n.Client
+	r.enabled = toInstant(n.Enabled)
+	r.setHealth(n.Health)
+}
+
+func (r *registration) health() (h Health) {
+	if r.rare != nil {
+		h = r.rare.health
+	}
+	h.Succeeded = r.succeeded.time().UTC()
+	return h
+}
+
+func (r *registration) setHealth(h Health) {
+	r.succeeded = toInstant(h.Succeeded)
+	h.Succeeded = time.Time{}
+	if r.rare != nil || h != (Health{}) {
+		r.ensureRare().health = h
+		r.pruneRare()
+	}
+}
+
+// isDisabled reports whether errors have disabled the registration.
+func (r *registration) isDisabled() bool { return r.rare != nil && !r.rare.health.Disabled.IsZero() }
+
+// isOff reports whether the registration is disabled, and its device has not
+// logged in since then.
+func (r *registration) isOff() bool {
+	return r.isDisabled() && !strings.HasSuffix(r.rare.health.Cause, backMark)
+}
+
+// alerts returns rareState.alerts.
+func (r *registration) alerts() []chatAlert {
+	if r.rare == nil {
+		return nil
+	}
+	return r.rare.alerts
+}
+
+// setAlerts sets rareState.alerts.
+func (r *registration) setAlerts(alerts []chatAlert) {
+	if r.rare != nil || len(alerts) > 0 {
+		r.ensureRare().alerts = alerts
+	}
 }
 
 // failure is an error that a push service repeats for one registration. See
@@ -203,18 +297,18 @@ func (a *Account) Load(rs []Registration, now time.Time, e *Effects) {
 // reload replaces the stored part of r with n, and adds to e what another node
 // has changed.
 func (a *Account) reload(r *registration, n Registration, e *Effects) {
-	wasDisabled := !r.Health.Disabled.IsZero()
-	wasOff := r.Health.isOff()
+	wasDisabled := r.isDisabled()
+	wasOff := r.isOff()
 	wasKnown := !r.pace.keyOnly // a snapshot has only the key
 	a.put(n)
-	disabled := !r.Health.Disabled.IsZero()
+	disabled := r.isDisabled()
 	if wasKnown && disabled && !wasDisabled {
 		e.addChange(n.Key, ChangeDisabled, ReasonElsewhere, n.Health.Cause)
 	} else if wasKnown && wasDisabled && !disabled {
 		e.addChange(n.Key, ChangeEnabled, ReasonElsewhere, "")
 	}
 	// If r was off before, a retry may be waiting (Policy.RetryDisabled).
-	if r.Health.isOff() && !wasOff {
+	if r.isOff() && !wasOff {
 		a.unbind(r, ReasonErrors, e)
 		r.drop(r.pace.takeWaiting(ReasonDisabled), ReasonDisabled, "", e)
 	}
@@ -227,7 +321,7 @@ func (a *Account) Loaded() bool { return a.loaded }
 func (a *Account) Registrations() []Registration {
 	rs := make([]Registration, len(a.regs))
 	for i, r := range a.regs {
-		rs[i] = r.Registration
+		rs[i] = r.stored(a.name)
 	}
 	return rs
 }
@@ -288,20 +382,21 @@ func (a *Account) find(k Key) *registration {
 // other state.
 func (a *Account) put(n Registration) *registration {
 	i, ok := a.search(n.Key)
-	n.Account = a.name // share the string
-	if ok {
-		a.regs[i].Registration = n
-		a.regs[i].pace.keyOnly = false
-	} else {
-		a.regs = slices.Insert(a.regs, i, &registration{Registration: n})
-		// The registration may have been removed before. If a publish from that
-		// time is still in flight, the new registration waits for its reply.
-		if a.isRemovedInFlight(n.Key) {
-			a.regs[i].pace.awaitEarlier()
-		}
+	if !ok {
+		// Most registrations have one of a few services, so they share its name.
+		k := Key{Service: unique.Make(n.Service).Value(), Node: n.Node}
+		a.regs = slices.Insert(a.regs, i, &registration{Key: k})
 	}
-	a.regs[i].barred = a.barredReason(n.Service)
-	return a.regs[i]
+	r := a.regs[i]
+	r.setStored(n)
+	r.pace.keyOnly = false
+	r.barred = a.barredReason(n.Service)
+	// The registration may have been removed before. If a publish from that
+	// time is still in flight, the new registration waits for its reply.
+	if !ok && a.isRemovedInFlight(n.Key) {
+		r.pace.awaitEarlier()
+	}
+	return r
 }
 
 // anyClientWants reports whether match returns true for the options of at least
@@ -539,6 +634,7 @@ func (a *Account) Prune(now time.Time) bool {
 		if !r.pace.pending() {
 			r.unread -= r.notified.Prune(now, age)
 		}
+		r.pruneRare()
 		r.pruneMissing(now)
 		r.pruneDeliveries(now, age)
 	}
@@ -1072,14 +1168,15 @@ func (a *Account) Waiting() (rs []RegistrationStatus) {
 func (a *Account) status(r *registration) RegistrationStatus {
 	p := &r.pace
 	st := RegistrationStatus{
-		Registration: r.Registration,
+		Registration: r.stored(a.name),
 		Unread:       int(r.unread),
 		InFlight:     p.inFlight(),
 		Since:        earlier(firstArrival(p.waiting).time(), firstArrival(p.flight).time()),
 		Tries:        int(p.tries),
 	}
 	st.Options = cloneFields(r.Options)
-	if f := r.failure; f != nil {
+	if r.rare != nil && r.rare.failure != nil {
+		f := r.rare.failure
 		st.LastError = f.reply
 		st.ErrorSince = f.since
 		st.DeviceProblem = f.deviceProblem

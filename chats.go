@@ -467,7 +467,7 @@ type chatAlert struct {
 	at uint32
 }
 
-// maxAlerts limits the length of registration.alerts.
+// maxAlerts limits the length of rareState.alerts.
 const maxAlerts = 32
 
 // checkAlert decides whether a stanza may alert the user on the device of r. If
@@ -494,21 +494,22 @@ func (a *Account) checkAlert(r *registration, st *Stanza, s *chatFacts, hash uin
 	if hasPriority(st, s) {
 		chat = flagged(chat)
 	}
-	r.alerts = slices.DeleteFunc(r.alerts, func(c chatAlert) bool {
+	alerts := slices.DeleteFunc(r.alerts(), func(c chatAlert) bool {
 		if c.at == 0 { // the alerts that wait for other chats stay
 			return !alertWaits || c.chat == chat
 		}
 		return now.Sub(fromSeconds(c.at)) >= a.policy.ChatInterval
 	})
 	var until instant
-	for _, c := range r.alerts {
+	for _, c := range alerts {
 		if c.at != 0 && (c.chat == chat || unflagged(c.chat) == chat) {
 			until = max(until, toInstant(fromSeconds(c.at).Add(a.policy.ChatInterval)))
 		}
 	}
 	if until == 0 || alwaysAlerts {
-		r.alerts = newest(append(r.alerts, chatAlert{chat: chat}), maxAlerts)
+		alerts = newest(append(alerts, chatAlert{chat: chat}), maxAlerts)
 	}
+	r.setAlerts(alerts)
 	return until
 }
 
@@ -529,7 +530,7 @@ func hasPriority(st *Stanza, chat *chatFacts) bool {
 // forgetAlerts lets the chat with the given hash alert the user again at once.
 func (r *registration) forgetAlerts(chat uint32) {
 	isOfChat := func(c chatAlert) bool { return unflagged(c.chat) == chat }
-	r.alerts = slices.DeleteFunc(r.alerts, isOfChat)
+	r.setAlerts(slices.DeleteFunc(r.alerts(), isOfChat))
 }
 
 // This part remembers the answers of the host's hooks about chats.

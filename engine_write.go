@@ -188,7 +188,7 @@ func (e *Engine) storeRegistration(ctx context.Context, r *Registration,
 // that the Store had. s.mu must be held.
 func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) {
 	old := en.find(k)
-	if old != nil && old.Health.Disabled.IsZero() {
+	if old != nil && !old.isDisabled() {
 		return
 	}
 	e.dropUpdates(en, func(up *healthUpdate) bool {
@@ -210,8 +210,8 @@ func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) 
 		return
 	}
 	u := Update{Errors: -stored.Errors, Refusals: -stored.Refusals}
-	if !old.Health.Succeeded.IsZero() {
-		u = Update{Succeeded: old.Health.Succeeded}
+	if old.succeeded != 0 {
+		u = Update{Succeeded: old.succeeded.time()}
 	}
 	e.queueUpdate(s, en, k, u)
 }
@@ -221,8 +221,9 @@ func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) 
 // after the call of the Store.
 func (en *entry) useStoredTime(stored *Registration) {
 	r := en.find(stored.Key)
-	if r != nil && stored.Enabled.Before(r.Enabled) && r.Enabled.Sub(stored.Enabled) < RenewAfter {
-		r.Enabled = stored.Enabled
+	at := toInstant(stored.Enabled)
+	if r != nil && at < r.enabled && r.enabled-at < instant(RenewAfter) {
+		r.enabled = at
 	}
 }
 
@@ -249,8 +250,8 @@ type removal struct {
 func (en *entry) newRemoval(p *deferredEvent, now time.Time) *removal {
 	rm := &removal{request: p, at: now}
 	for _, r := range en.regs {
-		if r.Enabled.After(rm.at) { // the clock was set back
-			rm.at = r.Enabled
+		if r.enabled > toInstant(rm.at) { // the clock was set back
+			rm.at = r.enabled.time()
 		}
 	}
 	switch ev := p.ev.(type) {
@@ -447,7 +448,7 @@ func (e *Engine) removeRest(en *entry, rm *removal, removed []Key) {
 	}
 	var rest Effects
 	for _, r := range slices.Clone(en.regs) {
-		if rm.selects(&r.Registration) || slices.Contains(removed, r.Key) {
+		if rm.selects(new(r.stored(en.name))) || slices.Contains(removed, r.Key) {
 			en.remove(r, rm.reason, &rest)
 		}
 	}
@@ -642,7 +643,7 @@ func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
 func (e *Engine) storeLogins(s *shard, en *entry, eff *Effects) {
 	for i := range eff.Changes {
 		if c := &eff.Changes[i]; c.Reason == ReasonDeviceBack {
-			h := &en.find(c.Key).Health
+			h := en.find(c.Key).health()
 			e.queueUpdate(s, en, c.Key, Update{Disabled: h.Disabled, Cause: h.Cause})
 		}
 	}

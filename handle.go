@@ -139,7 +139,7 @@ func (a *Account) handleActive(e SessionActive, now time.Time, d *Decision) {
 	s.markActive(now)
 	s.noteTraffic()
 	if s.bound != nil {
-		s.bound.alerts = nil
+		s.bound.setAlerts(nil)
 	}
 }
 
@@ -344,7 +344,7 @@ func (v *vetoes) veto(r *Registration, st Stanza) string {
 func (a *Account) asksVeto(ev Event, f *Facts, answers *vetoes) (list []vetoQuestion) {
 	a.preview(ev, f, true, func(r *registration, st Stanza, n ruling) {
 		if n.reason.Notifies() && answers.find(r.Key, &st) == nil {
-			list = append(list, vetoQuestion{registration: r.Registration, stanza: st})
+			list = append(list, vetoQuestion{registration: r.stored(a.name), stanza: st})
 		}
 	})
 	return list

@@ -669,9 +669,7 @@ func accountWithKeys(n int) *Account {
 	a := OpenAccount(testAccount, nil)
 	for i := range n {
 		k := Key{Service: "push.example.net", Node: fmt.Sprintf("n%02d", i)}
-		a.regs = append(a.regs, &registration{
-			Registration: Registration{Account: a.name, Key: k}, pace: pacer{keyOnly: true},
-		})
+		a.regs = append(a.regs, &registration{Key: k, pace: pacer{keyOnly: true}})
 	}
 	return a
 }
@@ -809,14 +807,14 @@ func TestSnapshotFields(t *testing.T) {
 		func(_ *Account, r *registration) { r.unread, r.pace.hasBadge = 1, true },
 		func(_ *Account, r *registration) { r.pace.hasBadge = true },
 		func(_ *Account, r *registration) { r.retriedAt = 5 },
-		func(_ *Account, r *registration) { r.Health.Disabled = time.Unix(100, 0) },
+		func(_ *Account, r *registration) { r.setHealth(Health{Disabled: time.Unix(100, 0)}) },
 		func(_ *Account, r *registration) { r.pace.pausedUntil = 60 },
 		func(_ *Account, r *registration) { r.pace.lastError = 1234 },
 		func(_ *Account, r *registration) { r.pace.lastWake = 7 },
 		func(_ *Account, r *registration) { r.pace.notBefore = 60 },
 		func(_ *Account, r *registration) { r.pace.grace = time.Second },
 		func(_ *Account, r *registration) { r.stale = true },
-		func(_ *Account, r *registration) { r.alerts = []chatAlert{{chat: 1, at: 2}} },
+		func(_ *Account, r *registration) { r.setAlerts([]chatAlert{{chat: 1, at: 2}}) },
 		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(false), 50 },
 		func(_ *Account, r *registration) { r.pace.waiting, r.pace.sendAt = wake(true), 50 },
 		func(_ *Account, r *registration) {

@@ -184,7 +184,7 @@ func (j *judgement) isVetoedForFirst(i int) bool {
 
 // applyVeto changes the ruling n if the host vetoes the notification.
 func (j *judgement) applyVeto(st *Stanza, n *ruling, answers *Answers) {
-	text := j.f.Veto(&j.r.Registration, *st)
+	text := j.f.Veto(new(j.r.stored(j.a.name)), *st)
 	if text == "" {
 		return
 	}

@@ -322,8 +322,6 @@ type pacer struct {
 	// zero. The longer publishes have failed, the longer the waits between two
 	// tries (see Policy.minRetryWait).
 	failingSince instant
-	// countFrom is the time from which countError counts another error.
-	countFrom instant
 	// notBefore is the time until which the host has delayed the notification
 	// (Notification.NotBefore), or zero.
 	notBefore instant

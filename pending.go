@@ -111,7 +111,12 @@ type text struct {
 // that there is no time. An instant takes a third of the memory of a time.Time.
 type instant int64
 
-func toInstant(t time.Time) instant { return instant(t.UnixNano()) + 1 }
+func toInstant(t time.Time) instant {
+	if t.IsZero() {
+		return 0
+	}
+	return instant(t.UnixNano()) + 1
+}
 
 func (i instant) time() time.Time {
 	if i == 0 {

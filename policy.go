@@ -381,7 +381,7 @@ const fpushInterval = 20 * time.Second
 // usesFpush reports whether the push service of r is fpush. Monal's services
 // run fpush (Monal, getSelectedPushServerBasedOnLocale). So does a service that
 // needs the publish option pushModule (fpush, src/xmpp/message_loop.rs).
-func (r *Registration) usesFpush() bool {
+func (r *registration) usesFpush() bool {
 	return strings.HasSuffix(r.Service, ".push.monal-im.org") ||
 		slices.ContainsFunc(r.Options, func(f Field) bool { return f.Var == "pushModule" })
 }

@@ -60,7 +60,7 @@ func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) boo
 	}
 	// A disabled registration is tried again from time to time. This is only
 	// checked before the first try of a notification.
-	triesDisabled := !r.Health.Disabled.IsZero() && p.tries == 0
+	triesDisabled := r.isDisabled() && p.tries == 0
 	if triesDisabled && !a.mayRetry(r, now) {
 		r.drop(p.takeAll(), ReasonDisabled, "", e)
 		return false
@@ -131,9 +131,10 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 // markAlertsSent is called when a notification that alerts the user is sent. It
 // sets the time of the pending alerts in r.alerts.
 func (r *registration) markAlertsSent(now time.Time) {
-	for i := range r.alerts {
-		if r.alerts[i].at == 0 {
-			r.alerts[i].at = toSeconds(now)
+	alerts := r.alerts()
+	for i := range alerts {
+		if alerts[i].at == 0 {
+			alerts[i].at = toSeconds(now)
 		}
 	}
 }
@@ -211,7 +212,7 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 		p.postpone(now, toInstant(reply.NotBefore), a.policy)
 		res.RetryAt = p.notBefore.time()
 	case OutcomeDropped:
-		r.alerts = nil
+		r.setAlerts(nil)
 		r.giveUp(ReasonVeto, reply.Vetoed, e)
 	default:
 		a.endError(r, reply, wait, now, &res, e)
@@ -252,7 +253,7 @@ func (a *Account) endAccepted(r *registration, now time.Time, res *Result, e *Ef
 // noteSuccess updates the Health of r after its push service has accepted a
 // notification, or a part of one.
 func (r *registration) noteSuccess(now time.Time, res *Result, e *Effects) {
-	h := &r.Health
+	h := r.health()
 	disabled := !h.Disabled.IsZero()
 	failing := h.Errors > 0 || h.Refusals > 0 || !h.Failing.IsZero()
 	if disabled || failing || now.Sub(h.Succeeded) >= succeededEvery {
@@ -278,7 +279,7 @@ func (a *Account) endTransient(
 	}
 	if reply.isPartial() {
 		r.noteSuccess(now, res, e)
-	} else if r.silentOnSuccess() && !reply.Missing && r.Health.Failing.IsZero() {
+	} else if r.silentOnSuccess() && !reply.Missing && r.health().Failing.IsZero() {
 		r.updateHealth(Update{Failing: now}, res)
 	}
 	res.RetryAt = a.retry(r, wait, false, now, e)
@@ -293,7 +294,7 @@ func (a *Account) endError(
 	if u, counts := a.countError(r, res.Outcome, reply, now); counts {
 		r.updateHealth(u, res)
 	}
-	if r.Health.Disabled.IsZero() && reply.worthTrying() && !r.silentOnSuccess() {
+	if !r.isDisabled() && reply.worthTrying() && !r.silentOnSuccess() {
 		res.RetryAt = a.retry(r, wait, true, now, e)
 		return
 	}
@@ -304,15 +305,15 @@ func (a *Account) endError(
 		return
 	}
 	p.failingSince = 0
-	e.addChange(r.Key, ChangeDisabled, ReasonErrors, r.Health.Cause)
+	e.addChange(r.Key, ChangeDisabled, ReasonErrors, r.health().Cause)
 	a.unbind(r, ReasonErrors, e)
-	r.drop(p.takeAll(), ReasonDisabled, r.Health.Cause, e)
+	r.drop(p.takeAll(), ReasonDisabled, r.health().Cause, e)
 }
 
 // updateHealth applies u to the Health of r, and notes in res that the Store
 // needs it too.
 func (r *registration) updateHealth(u Update, res *Result) {
-	r.Health = u.Apply(r.Health)
+	r.setHealth(u.Apply(r.health()))
 	res.Store = true
 	res.Update = u
 }
@@ -334,9 +335,10 @@ func (r *registration) markRejected() {
 
 // undoAlerts undoes markAlertsSent after the publish has failed.
 func (r *registration) undoAlerts() {
-	for i := range r.alerts {
-		if int64(r.alerts[i].at) >= r.pace.lastPublish.time().Unix() {
-			r.alerts[i].at = 0
+	alerts := r.alerts()
+	for i := range alerts {
+		if alerts[i].at >= toSeconds(r.pace.lastPublish.time()) {
+			alerts[i].at = 0
 		}
 	}
 }
@@ -488,7 +490,7 @@ func (p *pacer) flightTexts(policy *Policy) (private, standIn bool) {
 func (a *Account) countError(
 	r *registration, o Outcome, reply Reply, now time.Time,
 ) (u Update, counts bool) {
-	h := &r.Health
+	h := r.health()
 	// If a disabled registration was tried again, any error disables it again.
 	disable := o == OutcomeFatal || !h.Disabled.IsZero()
 	if !disable {
@@ -523,7 +525,7 @@ func (a *Account) countError(
 // If so, it also sets the earliest time at which the next error counts. If
 // Health.Failing is still zero, the result failing is the value to set it to.
 func (r *registration) spaceErrors(now time.Time) (failing time.Time, counts bool) {
-	h := &r.Health
+	h := r.health()
 	counted := time.Duration(h.Errors+h.Refusals) * countEvery
 	if r.silentOnSuccess() {
 		counted = 0
@@ -533,7 +535,7 @@ func (r *registration) spaceErrors(now time.Time) (failing time.Time, counts boo
 	if h.Failing.IsZero() {
 		failing = now.Add(-counted)
 	} else if counted > 0 {
-		countsFrom = max(toInstant(h.Failing.Add(counted)), r.pace.countFrom)
+		countsFrom = max(toInstant(h.Failing.Add(counted)), r.ensureRare().countFrom)
 	}
 	if at < countsFrom {
 		return time.Time{}, false
@@ -541,7 +543,7 @@ func (r *registration) spaceErrors(now time.Time) (failing time.Time, counts boo
 	if at-countsFrom > instant(countEvery) {
 		countsFrom = at // the device was not tried for a while; do not make up for that time
 	}
-	r.pace.countFrom = countsFrom + instant(countEvery)
+	r.ensureRare().countFrom = countsFrom + instant(countEvery)
 	return failing, true
 }
 
@@ -579,7 +581,8 @@ func (a *Account) classifyPush2(r *registration, reply Reply, now time.Time) Out
 // failedForLong reports whether a registration of Push 2.0 has had errors for
 // so long that the next one disables it.
 func (a *Account) failedForLong(r *registration, now time.Time) bool {
-	return !r.Health.Failing.IsZero() && now.Sub(r.Health.Failing) >= a.policy.DisableAfter
+	failing := r.health().Failing
+	return !failing.IsZero() && now.Sub(failing) >= a.policy.DisableAfter
 }
 
 // furtherWithin is the time after a publish in which the push service may hold
@@ -599,7 +602,7 @@ func (a *Account) lane(r *registration, now time.Time) sendqueue.Lane {
 		return sendqueue.Retry
 	case p.tries > 0 || now.Sub(p.lastPublish.time()) < furtherWithin:
 		return sendqueue.Further
-	case !r.Health.Succeeded.IsZero():
+	case r.succeeded != 0:
 		return sendqueue.Known
 	}
 	// An account must not get ahead by making up new devices.
@@ -636,8 +639,8 @@ func (a *Account) wantedFor(k Key, began, now time.Time) time.Duration {
 	}
 	// If the registration was already disabled at the time of Begin, the
 	// publish is a retry (Policy.RetryDisabled).
-	isRetry := a.policy.RetryDisabled > 0 && r.Health.Disabled.Before(began)
-	if r.Health.isOff() && !isRetry {
+	isRetry := a.policy.RetryDisabled > 0 && r.health().Disabled.Before(began)
+	if r.isOff() && !isRetry {
 		return 0
 	}
 	return lastExpiry(r.pace.flight, a.policy).Sub(now)
@@ -647,7 +650,7 @@ func (a *Account) wantedFor(k Key, began, now time.Time) time.Duration {
 // wait before the error can count as a problem of the device.
 const deviceProblemAfter = 2 * time.Hour
 
-// noteFailure updates r.failure after a reply, and returns its field
+// noteFailure updates rareState.failure after a reply, and returns its field
 // deviceProblem. The argument accepted is when the latest publish that
 // the service has accepted began. r can be nil.
 //
@@ -658,18 +661,19 @@ func (r *registration) noteFailure(reply Reply, accepted instant, now time.Time)
 	if r == nil {
 		return false
 	}
-	if reply.OK() {
-		r.failure = nil
+	if reply.OK() && r.rare != nil {
+		r.rare.failure = nil
+		r.pruneRare()
 	}
 	if reply.Type == "" {
 		return false
 	}
-	f := r.failure
+	f := r.ensureRare().failure
 	if f == nil || f.reply.Type != reply.Type || f.reply.Condition != reply.Condition {
 		f = &failure{since: now}
 	}
 	f.reply = reply
-	r.failure = f
+	r.rare.failure = f
 	// A success soon after the first error can precede an outage for everybody.
 	othersWork := accepted > toInstant(f.since.Add(deviceProblemAfter/2))
 	if reply.Type == "wait" && now.Sub(f.since) >= deviceProblemAfter && othersWork {

@@ -146,12 +146,6 @@ type Health struct {
 // after its registration was disabled. Every Store can keep it there.
 const backMark = " (device is back)"
 
-// isOff reports whether the registration is disabled, and its device has not
-// logged in since then.
-func (h *Health) isOff() bool {
-	return !h.Disabled.IsZero() && !strings.HasSuffix(h.Cause, backMark)
-}
-
 // RenewAfter limits how often Registration.Enabled is updated if nothing else
 // in the registration changes. Clients enable push on every connect. Without
 // this limit, each connect would cost a write.
@@ -207,13 +201,13 @@ func (r *Registration) enableAfter(o *Registration) bool {
 // device. A device keeps only one of them.
 func (r Registration) sameDevice(o Registration) bool {
 	changedService := r.IsPush2() && r.Node == o.Node && r.Service != o.Service
-	return changedService || r.sameEndpoint(&o)
+	return changedService || r.sameEndpoint(o)
 }
 
 // sameEndpoint reports whether r and o are two registrations of Push 2.0 whose
 // notifications go to the same place. The name of a device does not show that:
 // Borogove has a new client ID each time its page is loaded.
-func (r *Registration) sameEndpoint(o *Registration) bool {
+func (r Registration) sameEndpoint(o Registration) bool {
 	if !usesPush2(r.Wishes) || !usesPush2(o.Wishes) || r.Service != o.Service || r.Node == o.Node {
 		return false
 	}
@@ -224,8 +218,8 @@ func (r *Registration) sameEndpoint(o *Registration) bool {
 
 // isDuplicateOf reports whether o has the endpoint of r, and was enabled later.
 // Only earlier versions have stored such registrations.
-func (r *Registration) isDuplicateOf(o *Registration) bool {
-	return r.sameEndpoint(o) && compareAge(r, o) < 0
+func (r Registration) isDuplicateOf(o Registration) bool {
+	return r.sameEndpoint(o) && compareAge(&r, &o) < 0
 }
 
 // compareAge orders registrations by the time at which they were enabled, and
@@ -291,8 +285,7 @@ func Evict(rs []Registration, limit int) []Key {
 	var unused, working []*Registration
 	for i := range rs {
 		r := &rs[i]
-		replaces := func(o Registration) bool { return r.isDuplicateOf(&o) }
-		if !r.Health.Disabled.IsZero() || r.IsPush2() && slices.ContainsFunc(rs, replaces) {
+		if !r.Health.Disabled.IsZero() || r.IsPush2() && slices.ContainsFunc(rs, r.isDuplicateOf) {
 			unused = append(unused, r)
 		} else {
 			working = append(working, r)
@@ -378,12 +371,12 @@ func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
 	change := Change{Key: e.Key, Kind: ChangeAdded, Reason: ReasonEnabled}
 	if old := a.find(e.Key); old != nil {
 		change = Change{Key: e.Key, Kind: ChangeUpdated, Reason: ReasonReplaced}
-		if !old.Health.Disabled.IsZero() {
+		if old.isDisabled() {
 			change = Change{Key: e.Key, Kind: ChangeEnabled, Reason: ReasonReenabled}
 		}
-		later := func(o *registration) bool { return o.Enabled.After(old.Enabled) }
+		later := func(o *registration) bool { return o.enabled > old.enabled }
 		reordered := a.policy.MaxRegistrations > 0 && slices.ContainsFunc(a.regs, later)
-		n, _ = n.renew(old.Registration, reordered)
+		n, _ = n.renew(old.stored(a.name), reordered)
 	}
 	r := a.put(n)
 	a.inherit(r, &d.Effects)
@@ -419,7 +412,7 @@ func unboundChange(e PushEnable) Change {
 // the device was notified of.
 func (a *Account) inherit(r *registration, e *Effects) {
 	for _, o := range slices.Clone(a.regs) {
-		if !o.sameEndpoint(&r.Registration) {
+		if !o.stored(a.name).sameEndpoint(r.stored(a.name)) {
 			continue
 		}
 		a.moveSessions(o, r)
@@ -455,7 +448,7 @@ func (a *Account) latestOfEndpoint(r *registration) *registration {
 		return r
 	}
 	for _, o := range a.regs {
-		if r.isDuplicateOf(&o.Registration) {
+		if r.stored(a.name).isDuplicateOf(o.stored(a.name)) {
 			r = o
 		}
 	}
@@ -485,7 +478,7 @@ func (r *registration) isDuplicate() bool { return r.barred == ReasonDuplicate }
 func (a *Account) duplicatesOf(k Key) (keys []Key) {
 	r := a.find(k)
 	for _, o := range a.regs {
-		if r != nil && o.sameEndpoint(&r.Registration) {
+		if r != nil && o.stored(a.name).sameEndpoint(r.stored(a.name)) {
 			keys = append(keys, o.Key)
 		}
 	}
@@ -496,7 +489,7 @@ func (a *Account) duplicatesOf(k Key) (keys []Key) {
 // registration of r's device, and the registrations beyond the limit.
 func (a *Account) removeDisplaced(r *registration, e *Effects) {
 	for _, o := range slices.Clone(a.regs) {
-		if o.sameDevice(r.Registration) {
+		if o.stored(a.name).sameDevice(r.stored(a.name)) {
 			a.remove(o, ReasonReplaced, e)
 		}
 	}
@@ -521,9 +514,10 @@ func (a *Account) newRegistration(e PushEnable, now time.Time) Registration {
 	if s := a.session(e.Session.ID); s != nil {
 		n.Client = s.device
 	}
-	n.markShared(a.Registrations(), a.resourceOf(e.Session.ID))
-	for _, r := range a.regs {
-		n.enableAfter(&r.Registration)
+	before := a.Registrations()
+	n.markShared(before, a.resourceOf(e.Session.ID))
+	for i := range before {
+		n.enableAfter(&before[i])
 	}
 	return n
 }
@@ -539,12 +533,12 @@ func cloneFields(fs []Field) []Field {
 // mayRetry reports whether a disabled registration may be tried again (XEP-0357
 // §7.1). See Policy.RetryDisabled and deviceLoggedIn.
 func (a *Account) mayRetry(r *registration, now time.Time) bool {
-	if !r.Health.isOff() {
+	if !r.isOff() {
 		return true
 	}
 	pause := a.policy.RetryDisabled
 	lastTry := time.Unix(int64(r.retriedAt), 0)
-	return pause > 0 && now.Sub(r.Health.Disabled) >= pause && now.Sub(lastTry) >= pause
+	return pause > 0 && now.Sub(r.health().Disabled) >= pause && now.Sub(lastTry) >= pause
 }
 
 // deviceLoggedIn is called when the client of s has logged in or resumed. If
@@ -554,11 +548,11 @@ func (a *Account) mayRetry(r *registration, now time.Time) bool {
 // (PushEventHandler.swift).
 func (a *Account) deviceLoggedIn(s *session, e *Effects) *registration {
 	r := a.latestRegistration(s, true)
-	if r == nil || !r.Health.isOff() {
+	if r == nil || !r.isOff() {
 		return nil
 	}
-	e.addChange(r.Key, ChangeUpdated, ReasonDeviceBack, r.Health.Cause)
-	r.Health.Cause += backMark
+	e.addChange(r.Key, ChangeUpdated, ReasonDeviceBack, r.health().Cause)
+	r.rare.health.Cause += backMark
 	return r
 }
 

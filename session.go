@@ -122,9 +122,7 @@ func (s *session) becomeConnected() { s.resetState(sessionConnected) }
 // the time until, which is zero if the host has not given it.
 func (s *session) becomeHibernated(until time.Time) {
 	s.resetState(sessionHibernated)
-	if !until.IsZero() {
-		s.resumableUntil = toInstant(until)
-	}
+	s.resumableUntil = toInstant(until)
 }
 
 // becomeExtended makes a hibernated session last for Policy.MaxResume.
@@ -426,7 +424,7 @@ func (s *session) identifiedBy() Reason {
 // device can be notified, or nil. It prefers an enabled registration to one
 // that is only tried once more.
 func (a *Account) deviceRegistration(s *session) *registration {
-	if r := a.latestRegistration(s, true); r != nil && !r.Health.isOff() {
+	if r := a.latestRegistration(s, true); r != nil && !r.isOff() {
 		return cmp.Or(a.latestRegistration(s, false), r)
 	}
 	return a.latestRegistration(s, false)
@@ -437,16 +435,16 @@ func (a *Account) deviceRegistration(s *session) *registration {
 // too. Disabled registrations count only if withDisabled is set.
 func (a *Account) latestRegistration(s *session, withDisabled bool) (found *registration) {
 	for _, r := range a.regs {
-		counts := withDisabled || r.Health.Disabled.IsZero()
+		counts := withDisabled || !r.isDisabled()
 		if !counts || !s.isDeviceOf(r) {
 			continue
 		}
-		if found == nil || r.Enabled.After(found.Enabled) {
+		if found == nil || r.enabled > found.enabled {
 			found = r
 		}
 	}
 	latest := a.latestOfEndpoint(found)
-	if withDisabled || latest == nil || !latest.Health.isOff() {
+	if withDisabled || latest == nil || !latest.isOff() {
 		return latest
 	}
 	return nil
@@ -457,7 +455,7 @@ func (s *session) isDeviceOf(r *registration) bool {
 	if s.device == "" {
 		return false
 	}
-	return r.Client == s.device || r.isShared() && r.Client == sharedID(s.device, s.resource)
+	return r.Client == s.device || isShared(r.Client) && r.Client == sharedID(s.device, s.resource)
 }
 
 // sharedMark follows the client ID in Registration.Client if another device has
@@ -470,8 +468,9 @@ func sharedID(device string, resource uint32) string {
 	return device + sharedMark + strconv.FormatUint(uint64(resource), 16)
 }
 
-// isShared reports whether r's device shares its client ID with another one.
-func (r *Registration) isShared() bool { return strings.Contains(r.Client, sharedMark) }
+// isShared reports whether a value of Registration.Client is that of a device
+// that shares its client ID with another one.
+func isShared(client string) bool { return strings.Contains(client, sharedMark) }
 
 // isOfDevice reports whether r is enabled, and belongs to a device with the
 // given client ID.
@@ -491,7 +490,7 @@ func (r *Registration) isOfDevice(device string) bool {
 // push service, and now r again. A single device that has moved to a new node
 // does not return to the old one.
 func (r *Registration) markShared(before []Registration, resource uint32) bool {
-	if r.isShared() { // the Account has already found it
+	if isShared(r.Client) { // the Account has already found it
 		return false
 	}
 	i := slices.IndexFunc(before, func(o Registration) bool {
@@ -501,10 +500,10 @@ func (r *Registration) markShared(before []Registration, resource uint32) bool {
 		if o.Service != r.Service || o.Node == r.Node || !o.isOfDevice(r.Client) {
 			return false
 		}
-		if o.isShared() {
+		if isShared(o.Client) {
 			return true
 		}
-		return i >= 0 && (before[i].isShared() || o.Enabled.After(before[i].Enabled))
+		return i >= 0 && (isShared(before[i].Client) || o.Enabled.After(before[i].Enabled))
 	})
 	if shared {
 		r.Client = sharedID(r.Client, resource)
@@ -644,7 +643,7 @@ func (a *Account) bindRestored(s *session, e SessionRestored, d *Decision) {
 		s.onLoad.bind = !e.Superseded
 	case r == nil:
 		d.addUnbound(e.Bound, s, ReasonRemoved)
-	case r.Health.isOff():
+	case r.isOff():
 		d.addUnbound(r.Key, s, ReasonDisabled)
 	case e.Superseded || s.hibernated() && a.isConnected(r):
 		s.claim = &r.Key
@@ -709,7 +708,7 @@ func (a *Account) resolveClaim(s *session, e *Effects) {
 	case r == nil:
 		e.addUnbound(*s.claim, s, ReasonRemoved)
 		s.claim = nil
-	case r.Health.isOff():
+	case r.isOff():
 		e.addUnbound(r.Key, s, ReasonDisabled)
 		s.claim = nil
 	default:
@@ -787,7 +786,7 @@ func (s *session) hasMovedFrom(r *registration) bool {
 	if r.Client == "" || s.device != r.Client || s.bound == nil {
 		return false
 	}
-	return s.bound.Service == r.Service && !s.bound.isShared()
+	return s.bound.Service == r.Service && !isShared(s.bound.Client)
 }
 
 // canStandIn reports whether r is a further registration of the device of s at

@@ -206,7 +206,6 @@ func codeKeys(c *codec, a *Account) {
 	for i := 0; hasElement(c, &a.regs, i); i++ {
 		if c.reading {
 			a.regs[i] = &registration{pace: pacer{keyOnly: true}}
-			a.regs[i].Account = a.name
 		}
 		c.key(&a.regs[i].Key)
 	}

@@ -190,10 +190,8 @@ func codeInRoom(c *codec, a *Account) {
 func codeStates(c *codec, a *Account) {
 	for i, r := range a.regs {
 		p := &r.pace
-		var disabled, lastError instant
-		if !r.Health.Disabled.IsZero() {
-			disabled = toInstant(r.Health.Disabled)
-		}
+		disabled := toInstant(r.health().Disabled)
+		var lastError instant
 		if p.lastError != 0 {
 			lastError = toInstant(time.Unix(int64(p.lastError), 0))
 		}
@@ -219,7 +217,7 @@ func codeStates(c *codec, a *Account) {
 		}
 		if c.reading {
 			p.hasBadge = r.unread > 0
-			r.Health.Disabled = disabled.time()
+			r.setHealth(Health{Disabled: disabled.time()})
 			if lastError != 0 {
 				p.lastError = uint32(max(lastError.time().Unix(), 1))
 			}
@@ -402,7 +400,8 @@ func codeDelays(c *codec, a *Account) {
 		p := &r.pace
 		waiting := hasCallEnd(p.waiting)
 		flight := hasCallEnd(p.flight)
-		canDelay := p.notBefore != 0 || p.grace != 0 || len(r.alerts) > 0
+		alerts := r.alerts()
+		canDelay := p.notBefore != 0 || p.grace != 0 || len(alerts) > 0
 		if !c.entry(2*i+1, canDelay || waiting || flight || r.stale) {
 			continue
 		}
@@ -410,15 +409,16 @@ func codeDelays(c *codec, a *Account) {
 		codeNumber(c, &p.grace, maxDuration)
 		delayed := p.priority == priorityDelayed
 		c.flags(&delayed, &r.stale, &waiting, &flight)
+		for j := range codeLength(c, &alerts, 2) {
+			c.uint32(&alerts[j].chat, &alerts[j].at)
+		}
 		if c.reading {
+			r.setAlerts(alerts)
 			if delayed {
 				p.priority = priorityDelayed
 			}
 			setCallEnded(p.waiting, waiting)
 			setCallEnded(p.flight, flight)
-		}
-		for j := range codeLength(c, &r.alerts, 2) {
-			c.uint32(&r.alerts[j].chat, &r.alerts[j].at)
 		}
 	}
 }
@@ -447,12 +447,12 @@ func setCallEnded(batches []batch, ended bool) {
 	}
 }
 
-// codeCountFrom codes pacer.countFrom. Without this section, two errors within
+// codeCountFrom codes rareState.countFrom. Without this section, two errors within
 // an hour can both count against a registration.
 func codeCountFrom(c *codec, a *Account) {
 	for i, r := range a.regs {
-		if c.entry(i, r.pace.countFrom != 0) {
-			c.instant(&r.pace.countFrom)
+		if c.entry(i, r.rare != nil && r.rare.countFrom != 0) {
+			c.instant(&r.ensureRare().countFrom)
 		}
 	}
 }

@@ -732,7 +732,7 @@ func TestPush2Outcomes(t *testing.T) {
 
 	res, _ = publish(Reply{})
 	assert.Equal(t, Update{Succeeded: now}, res.Update)
-	assert.Equal(t, Health{Succeeded: now}, health())
+	assert.Equal(t, Health{Succeeded: now.UTC()}, health())
 
 	publish(wait)
 	assert.Equal(t, now, health().Failing)

@@ -41,6 +41,8 @@ batch         batch.merge session noRetry
 Field         Field.equal
 Registration  Registration.sameRequest Account Key Enabled Health
 Key           Key.Compare
+Registration  registration.stored
+Registration  registration.setStored Account Key
 Registration  trace:Reader.account
 Registration  trace:Writer.Account
 SessionStatus Account.Status
