@@ -404,9 +404,11 @@ func records(t *testing.T, in io.Reader) (all []*trace.Record) {
 func TestAccountLines(t *testing.T) {
 	testenv.Slow(t)
 	describe := func(st *push.AccountStatus) (text []string) {
-		for _, r := range st.Registrations {
+		// A Store can record a later time than an Account. Only the order counts.
+		byAge := func(a, b push.RegistrationStatus) int { return a.Enabled.Compare(b.Enabled) }
+		for _, r := range slices.SortedStableFunc(slices.Values(st.Registrations), byAge) {
 			h := r.Health
-			text = append(text, fmt.Sprint(r.Key, r.Client, r.Enabled.UnixMilli(), h.Errors,
+			text = append(text, fmt.Sprint(r.Key, r.Client, h.Errors,
 				h.Refusals, h.Disabled.IsZero(), h.Cause))
 		}
 		for _, s := range st.Sessions {
