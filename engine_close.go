@@ -36,9 +36,9 @@ import (
 // Keeper, this part is a quarter of the time, but at most five seconds.
 // Otherwise it is a tenth of the time, but at most one second.
 //
-// Close returns as soon as no work is left, and at the latest when ctx ends,
-// even if the host's code hangs. If the error lists 100,000 accounts, Close
-// needs a fifth of a second more.
+// Close returns as soon as no work is left, and at the latest 0.1 seconds after
+// ctx has ended, even if the host's code hangs. If the error lists 100,000
+// accounts, Close needs a fifth of a second more.
 //
 // The Publisher must receive replies until Close returns. So close the Engine
 // first, and then the streams on which the replies arrive. Further calls of
@@ -452,7 +452,7 @@ func (e *Engine) scheduleSnapshot(en *entry, now time.Time) {
 		return
 	}
 	switch unsent := e.needsSnapshot(en); {
-	case !unsent && !snap.exists:
+	case !unsent && !snap.exists, !e.mayKeep(en):
 		snap.updateAt = 0
 	case snap.updateAt != 0: // already scheduled
 	case !unsent: // delete the snapshot
@@ -784,6 +784,9 @@ func (e *Engine) restoreAll() {
 			e.ops.add(-1)
 		}
 		if isOver {
+			for s, en := range e.accounts { // see mayKeep
+				s.reschedule(e, en, e.now())
+			}
 			return
 		}
 		e.warn("push: stored notifications cannot be read", "", err)
