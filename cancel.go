@@ -370,7 +370,8 @@ func (j *judgement) applyToEarlier(stanzas []Stanza, i int, e *Effects) {
 	if !st.isMessage() || st.Type == MessageError || st.History {
 		return
 	}
-	rd := reading{later: j.rest.after(a, stanzas, i), isCopy: j.event != onArchiveAdded}
+	rd := reading{isCopy: j.event != onArchiveAdded, order: j.stanzaOrder(stanzas), index: i}
+	rd.mayBeOld = j.event == onAckDelayed || j.event == onHibernationStart || j.event == onOffline
 	switch {
 	case addr.Bare(st.From) == a.jid():
 		a.handleOwn(st, rd, now, e)
@@ -388,26 +389,16 @@ func (j *judgement) applyToEarlier(stanzas []Stanza, i int, e *Effects) {
 	}
 }
 
-// laterStanzas contains the stanzas of an event that have not been applied yet.
-// A marker can refer to one of them.
-type laterStanzas struct {
-	hashes map[uint64]bool
-	passed int // the number of stanzas that were removed from hashes
-}
-
-// after returns the hashes of the stanzas that follow the one with the index i.
-// The index must not be lower than in the previous call.
-func (l *laterStanzas) after(a *Account, stanzas []Stanza, i int) map[uint64]bool {
-	if l.hashes == nil && i+1 < len(stanzas) && a.remembersStanzas() {
-		l.hashes = make(map[uint64]bool)
-		for k := range stanzas {
-			l.hashes[a.hash(stanzas[k].ID)] = true
+// stanzaOrder returns the index of each stanza of the event, by its hash. The
+// result is nil if the order cannot matter.
+func (j *judgement) stanzaOrder(stanzas []Stanza) map[uint64]int {
+	if j.order == nil && len(stanzas) > 1 && j.a.remembersStanzas() {
+		j.order = make(map[uint64]int)
+		for i := range slices.Backward(stanzas) {
+			j.order[j.a.hash(stanzas[i].ID)] = i
 		}
 	}
-	for ; l.hashes != nil && l.passed <= i; l.passed++ {
-		delete(l.hashes, a.hash(stanzas[l.passed].ID))
-	}
-	return l.hashes
+	return j.order
 }
 
 // handleOwn handles a message that the user has sent. The argument rd contains
@@ -496,20 +487,36 @@ type reading struct {
 	// isCopy is set if the sign of reading is a copy of something that the user
 	// has sent earlier, such as a stanza in a session's queue.
 	isCopy bool
-	// later contains the hashes of the stanzas that follow this copy in its
-	// queue. They stay unread.
-	later map[uint64]bool
+	// mayBeOld is set if this copy may have waited in a queue for long.
+	mayBeOld bool
+	// order is the result of judgement.stanzaOrder, and index is the index of
+	// this copy. The stanzas that follow it in its queue stay unread.
+	order map[uint64]int
+	index int
 
 	// last contains the hashes by which an entry can match chat and upTo.
-	// markRead sets it.
+	// markRead sets it, and sets regs to the account's registrations.
 	last recentStanza
+	regs []*registration
 }
 
 // covers reports whether n is a stanza of the chat that the user can have read.
 // Reading a chat does not stop a call.
 func (rd *reading) covers(n recentStanza) bool {
-	return n.chat == rd.last.chat && n.sender != callRings && !rd.later[n.hash]
+	if n.chat != rd.last.chat || n.sender == callRings {
+		return false
+	}
+	if i, inQueue := rd.order[n.hash]; inQueue {
+		return i <= rd.index
+	}
+	// Without evidence that it was read, a message must notify once.
+	isPending := func(r *registration) bool { return r.pace.isPending(n.hash) }
+	return rd.hasKnownEnd() || !slices.ContainsFunc(rd.regs, isPending)
 }
+
+// hasKnownEnd reports whether there is evidence of how far the user has read.
+// An old message of the user says nothing about those that have arrived since.
+func (rd *reading) hasKnownEnd() bool { return rd.upTo != "" || !rd.mayBeOld }
 
 // endsAt reports whether n is the stanza with the ID rd.upTo, which must not be
 // empty.
@@ -526,12 +533,13 @@ func (rd *reading) isOn(r *registration) bool { return rd.session != nil && rd.s
 // knows none of these stanzas, and otherwise ReasonNone.
 func (a *Account) markRead(rd reading, now time.Time, e *Effects) Reason {
 	result := ReasonUnknownStanza
-	if a.dropReadMissing(rd.chat, rd.upTo) {
+	if rd.hasKnownEnd() && a.dropReadMissing(rd.chat, rd.upTo) {
 		result = ReasonNone
 	}
 	if !a.remembersStanzas() {
 		return result
 	}
+	rd.regs = a.regs
 	chat := a.hash(rd.chat)
 	rd.last = recentStanza{
 		hash:    a.hash(rd.upTo),

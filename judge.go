@@ -72,8 +72,8 @@ type judgement struct {
 	// firstVetoes contains the host's vetoes for that registration, in the
 	// order of the stanzas.
 	firstVetoes []VetoAnswer
-	// rest contains the stanzas of the event that follow the current one.
-	rest laterStanzas
+	// order is the result of the method stanzaOrder, or nil.
+	order map[uint64]int
 }
 
 // noteOccupants records which sessions the event shows to be in a room. The
