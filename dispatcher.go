@@ -46,7 +46,10 @@ import (
 // simultaneous use.
 type Dispatcher struct {
 	*hostCode
+	// One of these fields is nil. An Engine is called directly, because the
+	// functions for Accounts would cost three allocations for each publish.
 	accounts Accounts
+	engine   *Engine
 	// maxLent limits the slots that the attempts for a service lend. Further
 	// attempts would only wait in the line of a hook. It is zero if nothing
 	// before the Publisher can be slow.
@@ -100,13 +103,14 @@ func NewDispatcher(cfg Config, accounts Accounts) (*Dispatcher, error) {
 	h := new(hostCode)
 	h.init(cfg)
 	h.reportStart()
-	d := newDispatcher(h, accounts)
+	d := newDispatcher(h)
+	d.accounts = accounts
 	d.maxLent += hostcall.Slots // Accounts.Begin can be slow
 	return d, nil
 }
 
-func newDispatcher(h *hostCode, accounts Accounts) *Dispatcher {
-	d := &Dispatcher{hostCode: h, accounts: accounts}
+func newDispatcher(h *hostCode) *Dispatcher {
+	d := &Dispatcher{hostCode: h}
 	d.sendCtx, d.stopSending = context.WithCancel(h.ctx)
 	for _, hook := range []any{h.cfg.Unread, h.cfg.Subscriptions, h.cfg.Veto} {
 		if hook != nil {
@@ -149,15 +153,18 @@ const (
 // An attempt is one try to send a notification.
 type attempt struct {
 	*sendqueue.Publish
-	queue  *serviceQueue
-	key    Key
-	work   line.Work          // lets the hooks for a phone call go first
-	cancel context.CancelFunc // ends the context of the Publisher
+	d     *Dispatcher
+	queue *serviceQueue
+	work  line.Work     // lets the hooks for a phone call go first
+	call  hostcall.Call // of the Publisher
+	// overtaken is set when a more urgent notification waits for the attempt.
+	overtaken line.Signal
 
 	// The attempt's goroutine sets these fields before it calls the Publisher.
 	n     Notification
-	began time.Time // when the notification was taken, or zero
-	until time.Time // when the last stanza of the notification expires
+	sent  Notification // a copy of n, which the Publisher may keep and modify
+	began time.Time    // when the notification was taken, or zero
+	until time.Time    // when it expires, or zero if it is no longer wanted
 
 	// Dispatcher.mu guards the fields below.
 
@@ -207,16 +214,14 @@ func (d *Dispatcher) update(a *Account, k Key, now time.Time, hadTurn bool) {
 	case r.pace.inFlight():
 		// A more urgent notification waits. Due returns it again after End.
 		if current != nil {
-			current.cancel()
+			current.overtaken.Set(true)
+			current.call.Cancel()
 		}
 	case current != nil:
 		current.again = true
 		current.againLane = lane
 	default:
-		q.Add(device, lane)
-		if hadTurn {
-			q.Hurry(device)
-		}
+		q.Add(device, lane, hadTurn)
 		d.startAttempts(q)
 	}
 }
@@ -279,15 +284,14 @@ func (d *Dispatcher) startAttempts(q *serviceQueue) {
 			close(a.gotSlot)
 			continue
 		}
-		ctx, cancel := context.WithCancel(d.sendCtx)
-		a := &attempt{Publish: p, queue: q, key: Key{Service: q.name, Node: p.Node}, cancel: cancel}
+		a := &attempt{Publish: p, d: d, queue: q}
 		a.work.CallWaits().Set(p.Lane == sendqueue.Call)
 		q.attempts[p.Device] = a
 		if d.maxLent > 0 {
 			a.lender = time.AfterFunc(lendAfter, func() { d.lend(a) })
 		}
 		d.ops.add(1)
-		go d.run(ctx, a)
+		go d.run(a)
 	}
 }
 
@@ -310,7 +314,7 @@ func (a *attempt) stopLender() {
 
 // awaitSlot is called when an attempt is ready. If the attempt has lent its
 // slot, awaitSlot waits for another one, but not longer than freshFor.
-func (d *Dispatcher) awaitSlot(ctx context.Context, a *attempt) (hasSlot, isBroken bool) {
+func (d *Dispatcher) awaitSlot(a *attempt) (hasSlot, isBroken bool) {
 	q := a.queue
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -323,7 +327,8 @@ func (d *Dispatcher) awaitSlot(ctx context.Context, a *attempt) (hasSlot, isBrok
 	d.mu.Unlock()
 	select {
 	case <-a.gotSlot:
-	case <-ctx.Done():
+	case <-a.overtaken.C():
+	case <-d.sendCtx.Done():
 	case <-time.After(freshFor):
 	}
 	d.mu.Lock()
@@ -356,31 +361,31 @@ func (d *Dispatcher) retryNow() {
 	}
 }
 
-// run makes an attempt. The argument ctx is the context for the Publisher.
-func (d *Dispatcher) run(ctx context.Context, a *attempt) {
+// run makes an attempt.
+func (d *Dispatcher) run(a *attempt) {
 	reply := Reply{Missing: true}
 	result := sendqueue.Unsent
 	defer func() { d.finish(a, reply, result) }() // also if the Publisher ends the goroutine
 
-	hookCtx := line.WithWork(d.sendCtx, &a.work)
-	d.accounts.Begin(hookCtx, a.Account, a.key, func(n Notification, now time.Time) {
-		a.n = n
-		a.began = now
-		d.reportSent(n, now)
-		d.mu.Lock()
-		a.again = false // the notification includes everything that was due
-		d.mu.Unlock()
-	})
+	ctx := d.sendCtx
+	if d.maxLent > 0 {
+		ctx = line.WithWork(ctx, &a.work)
+	}
+	if d.engine != nil {
+		d.engine.begin(a.Account, a.key(), a.begin)
+	} else {
+		d.accounts.Begin(ctx, a.Account, a.key(), a.begin)
+	}
 	if a.began.IsZero() {
 		return
 	}
 	for taken := a.n; ; a.n = taken {
-		if veto := d.callPublishHooks(hookCtx, &a.n); !veto.OK() {
+		if veto := d.callPublishHooks(ctx, &a.n); !veto.OK() {
 			reply = veto
 			return
 		}
-		hasSlot, isBroken := d.awaitSlot(ctx, a)
-		if !d.isWanted(a) || ctx.Err() != nil {
+		hasSlot, isBroken := d.awaitSlot(a)
+		if !d.isWanted(a) || a.isCanceled() {
 			return
 		}
 		if hasSlot {
@@ -396,25 +401,47 @@ func (d *Dispatcher) run(ctx context.Context, a *attempt) {
 		return
 	}
 	result = sendqueue.Missing
-	reply = d.send(ctx, a)
+	reply = d.send(a)
 	switch {
 	case reply.Answered(), reply.Failure == ErrNoWayBack:
 		result = sendqueue.Answered
-	case reply.Missing && ctx.Err() != nil, reply.Failure == ErrUnsendable:
+	case reply.Missing && a.isCanceled(), reply.Failure == ErrUnsendable:
 		result = sendqueue.Unsent
 	}
+}
+
+func (a *attempt) key() Key { return Key{Service: a.queue.name, Node: a.Node} }
+
+// isCanceled reports whether nobody waits for the reply any more.
+func (a *attempt) isCanceled() bool { return a.overtaken.IsSet() || a.d.sendCtx.Err() != nil }
+
+// begin is the function for Accounts.Begin.
+func (a *attempt) begin(n Notification, now time.Time) {
+	a.n = n
+	a.began = now
+	a.d.reportSent(n, now)
+	a.d.mu.Lock()
+	defer a.d.mu.Unlock()
+	a.again = false // the notification includes everything that was due
 }
 
 // isWanted reports whether the notification of an attempt must still be sent.
 // It sets a.until.
 func (d *Dispatcher) isWanted(a *attempt) bool {
 	a.until = time.Time{}
-	d.accounts.View(a.Account, func(account *Account, now time.Time) {
-		if left := account.wantedFor(a.key, a.began, now); left > 0 {
-			a.until = d.now().Add(left)
-		}
-	})
+	if d.engine != nil {
+		d.engine.view(a.Account, a.view)
+	} else {
+		d.accounts.View(a.Account, a.view)
+	}
 	return !a.until.IsZero()
+}
+
+// view is the function for Accounts.View.
+func (a *attempt) view(account *Account, now time.Time) {
+	if left := account.wantedFor(a.key(), a.began, now); left > 0 {
+		a.until = a.d.now().Add(left)
+	}
 }
 
 // replyBroken is the reply if the service breaks while an attempt has no slot.
@@ -446,10 +473,10 @@ func (d *Dispatcher) markSending(a *attempt) bool {
 }
 
 // send calls the Publisher and returns the reply.
-func (d *Dispatcher) send(ctx context.Context, a *attempt) (reply Reply) {
+func (d *Dispatcher) send(a *attempt) (reply Reply) {
 	publish := func(ctx context.Context) error {
-		n := a.n // the Publisher may keep and modify n
-		reply = a.n.ReplyOf(d.cfg.Publisher.Publish(ctx, &n))
+		a.sent = a.n
+		reply = a.n.ReplyOf(d.cfg.Publisher.Publish(ctx, &a.sent))
 		if reply.Missing && ctx.Err() == nil {
 			d.sendFailed.Store(true)
 		} else {
@@ -457,8 +484,7 @@ func (d *Dispatcher) send(ctx context.Context, a *attempt) (reply Reply) {
 		}
 		return nil
 	}
-	overran := func() { d.markHanging(a) }
-	err := d.hooks.publisher.Run(ctx, a.Account, d.policy.ReplyTimeout, publish, overran)
+	err := d.hooks.publisher.Run(d.sendCtx, &a.call, a.Account, d.policy.ReplyTimeout, publish, a)
 	if err != nil {
 		d.sendFailed.Store(true)
 		return Reply{Missing: true, Detail: words.Cut(err.Error(), maxDetail)}
@@ -466,8 +492,9 @@ func (d *Dispatcher) send(ctx context.Context, a *attempt) (reply Reply) {
 	return reply
 }
 
-// markHanging is called if the Publisher has not returned in time.
-func (d *Dispatcher) markHanging(a *attempt) {
+// Overrun is called if the Publisher has not returned in time.
+func (a *attempt) Overrun() {
+	d := a.d
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	a.hangs = true
@@ -506,19 +533,18 @@ func (d *Dispatcher) abandon(a *attempt) {
 // finish ends an attempt.
 func (d *Dispatcher) finish(a *attempt, reply Reply, result sendqueue.Result) {
 	defer d.ops.add(-1)
-	a.cancel()
 	q := a.queue
 	d.mu.Lock()
 	a.stopLender()
 	if a.hangs {
-		d.ops.add(1) // see markHanging
+		d.ops.add(1) // see Overrun
 		q.hanging--
 		stopTimer(a.expiry)
 	}
 	d.freeSlot(a, reply, result)
 	delete(q.attempts, a.Device)
 	if a.again {
-		q.Add(a.Device, a.againLane)
+		q.Add(a.Device, a.againLane, false)
 	}
 	d.startAttempts(q)
 	d.mu.Unlock()
@@ -541,12 +567,27 @@ func (d *Dispatcher) recordReply(a *attempt, reply Reply) {
 	if d.strict != nil {
 		d.strict.recordReply(reply)
 	}
-	d.accounts.End(a.Account, a.key, reply, func(account *Account, res Result, now time.Time) {
-		if account != nil {
-			res.DeviceProblem = account.find(a.key).noteFailure(reply, accepted, now)
-		}
-		d.reportReplied(&a.n, reply, res, now, now.Sub(a.began))
-	})
+	end := ending{a, reply, accepted}
+	if d.engine != nil {
+		d.engine.end(a.Account, a.key(), reply, end.report)
+	} else {
+		d.accounts.End(a.Account, a.key(), reply, end.report)
+	}
+}
+
+// An ending is an attempt with its result.
+type ending struct {
+	*attempt
+	reply    Reply
+	accepted instant // serviceQueue.accepted
+}
+
+// report is the function for Accounts.End.
+func (e ending) report(account *Account, res Result, now time.Time) {
+	if account != nil {
+		res.DeviceProblem = account.find(e.key()).noteFailure(e.reply, e.accepted, now)
+	}
+	e.d.reportReplied(&e.n, e.reply, res, now, now.Sub(e.began))
 }
 
 // callPublishHooks calls the host's hooks for a publish, and stores their

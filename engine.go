@@ -167,16 +167,15 @@ func New(cfg Config) (*Engine, error) {
 
 // newEngine returns an Engine without a Store.
 func newEngine(cfg Config) *Engine {
-	e := &Engine{
-		closeDone: make(chan struct{}),
-		reads:     line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls},
-		rereads:   line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls},
-		writes:    line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls},
+	e := &Engine{closeDone: make(chan struct{})}
+	for _, l := range []*line.Line{&e.reads, &e.rereads, &e.writes} {
+		*l = line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls, Timers: &e.timers}
 	}
 	e.init(cfg)
 	e.storeCtx, e.endStoreCalls = context.WithCancel(e.ctx)
 	e.rereadCtx, e.endRereads = context.WithCancel(e.storeCtx)
-	e.dispatcher = newDispatcher(&e.hostCode, engineAccounts{e})
+	e.dispatcher = newDispatcher(&e.hostCode)
+	e.dispatcher.engine = e
 	e.probePort = probe.NewPort(e.sizes)
 	for i := range e.shards {
 		e.shards[i].lastNumber = uint64(i)
@@ -313,7 +312,7 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 //  5. waitForReports waits for the Observer, Resumption and the Logger.
 //
 // Three other methods also change accounts: tick (when a timer fires),
-// runStoreQueue (when the Store has returned) and engineAccounts.End (when a
+// runStoreQueue (when the Store has returned) and end (when a
 // publish has ended).
 
 // handle does the same as HandleTo, but without the checks of Config.Strict. d
@@ -341,9 +340,9 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	}
 	if n&changesStore != 0 {
 		if enable, ok := ev.(PushEnable); ok && !e.policy.Allows(enable.Service) {
-			return e.refuseEnable(ctx, s, en, enable, d)
+			return e.refuseEnable(ctx, en, enable, d)
 		}
-		return e.changeRegistrations(ctx, s, en, ev, d)
+		return e.changeRegistrations(ctx, en, ev, d)
 	}
 	var f Facts
 	work := line.WorkOf(ctx)
@@ -352,13 +351,13 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	if hasCall {
 		ev = e.withCallTime(ev, e.arrival(work), hasHooks)
 	}
-	if hasHooks && !e.callDecisionHooks(e.hookContext(work, hasCall), s, en, ev, &f) {
+	if hasHooks && !e.callDecisionHooks(e.hookContext(work, hasCall), en, ev, &f) {
 		s.mu.Unlock()
 		return ErrClosed
 	}
-	now := e.decide(s, en, ev, &f, d)
-	e.storeLogins(s, en, &d.Effects)
-	s.reschedule(e, en, now)
+	e.decide(en, ev, &f, d)
+	e.storeLogins(en, &d.Effects)
+	e.reschedule(en)
 	s.mu.Unlock()
 	if e.cfg.Observer != nil || e.logsDecisions || !d.Effects.isEmpty() {
 		e.waitForReports(context.WithoutCancel(ctx), name)
@@ -440,7 +439,7 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 	s.mu.Lock()
 	en := s.accounts.Get(name)
 	if n&(needsRegistrations|changesStore) == needsRegistrations && en != nil && en.isOutdated() {
-		e.readOutdated(ctx, s, en, isCallEvent(ev))
+		e.readOutdated(ctx, en, isCallEvent(ev))
 		en = s.accounts.Get(name)
 	}
 	useCache := n&(needsRegistrations|changesStore) == needsRegistrations &&
@@ -459,10 +458,10 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 		en = s.addAccount(e, name)
 	}
 	if useCache && cached.isCurrent(s) && !en.Loaded() {
-		e.loadRegistrations(s, en, cached.registrations)
+		e.loadRegistrations(en, cached.registrations)
 	}
 	if n&changesStore == 0 && !en.canDecide(n) {
-		return nil, e.deferEvent(ctx, s, en, ev, n, d)
+		return nil, e.deferEvent(ctx, en, ev, n, d)
 	}
 	return en, nil
 }
@@ -496,38 +495,37 @@ func (e *Engine) readCache(s *shard, account string) (c cacheResult) {
 	return c
 }
 
-// decide makes the Decision on an event, and returns its time. It reports the
-// Decision as reportDecision does, so the caller has to wait for the reports or
-// to start them. s.mu must be held.
-func (e *Engine) decide(s *shard, en *entry, ev Event, f *Facts, d *Decision) time.Time {
+// decide makes the Decision on an event. It reports the Decision as
+// reportDecision does, so the caller has to wait for the reports or to start
+// them. s.mu must be held.
+func (e *Engine) decide(en *entry, ev Event, f *Facts, d *Decision) {
 	now := e.now()
 	f.Now = now
-	f.Number = s.nextNumber()
+	f.Number = en.shard.nextNumber()
 	en.Handle(ev, *f, d)
-	e.dispatchDue(s, en, now, &d.Effects)
+	e.dispatchDue(en, now, &d.Effects)
 	e.applyEffects(en, now, &d.Effects)
 	e.logEffects(en.name, &d.Effects)
 	if e.reportsDecisions {
 		e.reportDecision(f.Number, now, ev, d, e.now().Sub(now))
 	}
-	return now
 }
 
 // decideInBackground is like decide, for a caller that does not wait for the
 // reports.
-func (e *Engine) decideInBackground(s *shard, en *entry, ev Event, f *Facts, d *Decision) {
-	e.decide(s, en, ev, f, d)
+func (e *Engine) decideInBackground(en *entry, ev Event, f *Facts, d *Decision) {
+	e.decide(en, ev, f, d)
 	e.hooks.quick.Start(en.name)
 }
 
 // dispatchDue passes the notifications that are due to the Dispatcher, unless
 // they have to wait for a read. It adds the expired ones to eff. s.mu must be
 // held.
-func (e *Engine) dispatchDue(s *shard, en *entry, now time.Time, eff *Effects) {
+func (e *Engine) dispatchDue(en *entry, now time.Time, eff *Effects) {
 	var buf [4]Key
 	for _, k := range en.Due(now, buf[:0], eff) {
 		p := &en.find(k).pace
-		if p.inFlight() || !e.holdForRead(s, en, p.hasCall(), now) {
+		if p.inFlight() || !e.holdForRead(en, p.hasCall(), now) {
 			e.dispatcher.Update(&en.Account, k, now)
 		}
 	}
@@ -553,26 +551,24 @@ func (e *Engine) affected(en *entry, now time.Time, eff *Effects) {
 	e.reportAffected(en.name, now, eff)
 }
 
-// engineAccounts gives the Dispatcher access to the accounts of an Engine.
-type engineAccounts struct{ e *Engine }
+// The methods begin, view and end give the Dispatcher access to the accounts,
+// as the methods of Accounts do.
 
 // with calls f with the shard's mu held, if the account is in memory.
-func (as engineAccounts) with(account string, f func(s *shard, en *entry)) {
-	s := as.e.shard(account)
+func (e *Engine) with(account string, f func(en *entry)) {
+	s := e.shard(account)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if en := s.accounts.Get(account); en != nil {
-		f(s, en)
+		f(en)
 	}
 }
 
-func (as engineAccounts) Begin(_ context.Context, account string, k Key,
-	began func(n Notification, now time.Time)) {
-	e := as.e
-	as.with(account, func(s *shard, en *entry) {
+func (e *Engine) begin(account string, k Key, began func(n Notification, now time.Time)) {
+	e.with(account, func(en *entry) {
 		now := e.now()
-		if e.holdAgain(s, en, k, now) {
-			s.reschedule(e, en, now)
+		if e.holdAgain(en, k, now) {
+			e.reschedule(en)
 			return
 		}
 		var eff Effects
@@ -581,29 +577,28 @@ func (as engineAccounts) Begin(_ context.Context, account string, k Key,
 		if ok {
 			began(n, now)
 		} else {
-			s.reschedule(e, en, now)
+			e.reschedule(en)
 		}
 	})
 }
 
-func (as engineAccounts) View(account string, f func(a *Account, now time.Time)) {
-	as.with(account, func(_ *shard, en *entry) { f(&en.Account, as.e.now()) })
+func (e *Engine) view(account string, f func(a *Account, now time.Time)) {
+	e.with(account, func(en *entry) { f(&en.Account, e.now()) })
 }
 
-func (as engineAccounts) End(account string, k Key, reply Reply,
+func (e *Engine) end(account string, k Key, reply Reply,
 	ended func(a *Account, res Result, now time.Time)) {
-	e := as.e
-	as.with(account, func(s *shard, en *entry) {
+	e.with(account, func(en *entry) {
 		now := e.now()
 		var eff Effects
 		res := en.End(k, reply, now, &eff)
 		ended(&en.Account, res, now)
 		if res.Store {
-			e.queueUpdate(s, en, k, res.Update)
+			e.queueUpdate(en, k, res.Update)
 		}
-		e.dispatchDue(s, en, now, &eff)
+		e.dispatchDue(en, now, &eff)
 		e.affected(en, now, &eff)
-		s.reschedule(e, en, now)
+		e.reschedule(en)
 	})
 }
 
@@ -617,12 +612,12 @@ const shardCount = 64
 
 // The method accounts iterates over the accounts in memory. It holds the mutex
 // of the account's shard while it calls yield.
-func (e *Engine) accounts(yield func(*shard, *entry) bool) {
+func (e *Engine) accounts(yield func(*entry) bool) {
 	for i := range e.shards {
 		s := &e.shards[i]
 		s.mu.Lock()
 		for _, en := range s.accounts.All() {
-			if !yield(s, en) {
+			if !yield(en) {
 				s.mu.Unlock()
 				return
 			}
@@ -653,6 +648,7 @@ type shard struct {
 type entry struct {
 	deadline.Item // the position in shard.queue
 	Account
+	shard  *shard
 	stored storedSnapshot
 	// pruneAt is when the method tick calls Prune, or zero. It does so at no
 	// other time, so that a replay can do the same (see Account.NextPrune).
@@ -684,7 +680,7 @@ type entry struct {
 // s.mu must be held.
 func (s *shard) addAccount(e *Engine, name string) *entry {
 	name = strings.Clone(name) // name may refer to a whole stanza
-	en := &entry{Account: *openAccount(name, e.policy)}
+	en := &entry{Account: *openAccount(name, e.policy), shard: s}
 	s.accounts.Set(name, en)
 	return en
 }
@@ -707,7 +703,8 @@ func (s *shard) nextNumber() uint64 {
 // reschedule is called after an account has changed. It sets the time at which
 // the method tick must process the account next. If the account is no longer
 // needed, reschedule removes it from memory instead. s.mu must be held.
-func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
+func (e *Engine) reschedule(en *entry) {
+	now := e.now()
 	next := earlier(en.Next(), en.overdueAt(now))
 	if e.keeper != nil {
 		e.cancelNeedlessWrite(en)
@@ -721,9 +718,9 @@ func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
 		next = earlier(next, earlier(l.nextRead, l.nextWrite))
 	}
 	if en.Idle(now) && !en.isBusy() {
-		s.queue.Set(en, time.Time{})
-		if s.accounts.Get(en.name) == en {
-			s.accounts.Delete(en.name)
+		en.shard.queue.Set(en, time.Time{})
+		if en.shard.accounts.Get(en.name) == en {
+			en.shard.accounts.Delete(en.name)
 		}
 		return
 	}
@@ -734,8 +731,8 @@ func (s *shard) reschedule(e *Engine, en *entry, now time.Time) {
 	// If tick will process the account earlier anyway, keep that time. An
 	// unnecessary call of tick costs less than a change of the queue.
 	if at := en.At(); next.IsZero() || at.IsZero() || next.Before(at) {
-		s.queue.Set(en, next)
-		s.armTimer(e, now)
+		en.shard.queue.Set(en, next)
+		en.shard.armTimer(e, now)
 	}
 }
 
@@ -776,8 +773,8 @@ func (e *Engine) tick(s *shard) {
 			s.armTimer(e, now)
 			return
 		}
-		e.tickAccount(s, en, now)
-		s.reschedule(e, en, now)
+		e.tickAccount(en, now)
+		e.reschedule(en)
 		s.mu.Unlock() // for events that wait
 		s.mu.Lock()
 	}
@@ -785,15 +782,15 @@ func (e *Engine) tick(s *shard) {
 
 // tickAccount does everything for an account whose time has come. s.mu must be
 // held.
-func (e *Engine) tickAccount(s *shard, en *entry, now time.Time) {
+func (e *Engine) tickAccount(en *entry, now time.Time) {
 	if en.storeQueue != nil {
-		e.startDueStoreCalls(s, en, now)
+		e.startDueStoreCalls(en, now)
 	}
 	if en.held && !now.Before(en.holdUntil.time()) {
 		e.endHold(en, now)
 	}
 	if at := en.stored.updateAt; at != 0 && !now.Before(at.time()) {
-		e.updateSnapshot(s, en)
+		e.updateSnapshot(en)
 	}
 	if en.pruneAt != 0 && !now.Before(en.pruneAt.time()) {
 		en.pruneAt = 0
@@ -801,13 +798,13 @@ func (e *Engine) tickAccount(s *shard, en *entry, now time.Time) {
 	}
 	for ev, _ := en.Overdue(now); ev != nil; ev, _ = en.Overdue(now) {
 		if _, isClose := ev.(SessionClose); !isClose {
-			e.startRaisingOverdue(s, en)
+			e.startRaisingOverdue(en)
 			break
 		}
-		e.decideInBackground(s, en, ev, new(Facts), new(Decision))
+		e.decideInBackground(en, ev, new(Facts), new(Decision))
 	}
 	var eff Effects
-	e.dispatchDue(s, en, now, &eff)
+	e.dispatchDue(en, now, &eff)
 	e.affected(en, now, &eff)
 }
 
@@ -852,7 +849,7 @@ func (en *entry) overdueAt(now time.Time) time.Time {
 // startRaisingOverdue starts a goroutine that raises the overdue events of an
 // account. The method tick does not raise them itself, because the hooks for
 // them can be slow. s.mu must be held.
-func (e *Engine) startRaisingOverdue(s *shard, en *entry) {
+func (e *Engine) startRaisingOverdue(en *entry) {
 	if en.raisingOverdue {
 		return
 	}
@@ -861,32 +858,32 @@ func (e *Engine) startRaisingOverdue(s *shard, en *entry) {
 	e.ops.add(1)
 	go func() {
 		defer e.ops.add(-1)
-		s.mu.Lock()
-		for e.raiseOverdue(s, en) {
+		en.shard.mu.Lock()
+		for e.raiseOverdue(en) {
 		}
 		en.raisingOverdue = false
 		en.inHooks--
-		s.reschedule(e, en, e.now())
-		s.mu.Unlock()
+		e.reschedule(en)
+		en.shard.mu.Unlock()
 	}()
 }
 
 // raiseOverdue raises one overdue event. It returns false if there is none, or
 // if the Engine was closed. s.mu must be held, and is released during hooks.
-func (e *Engine) raiseOverdue(s *shard, en *entry) bool {
+func (e *Engine) raiseOverdue(en *entry) bool {
 	var f Facts
 	ev, _ := en.Overdue(e.now())
-	if ev == nil || !e.callDecisionHooks(e.hookContext(nil, isCallEvent(ev)), s, en, ev, &f) {
+	if ev == nil || !e.callDecisionHooks(e.hookContext(nil, isCallEvent(ev)), en, ev, &f) {
 		return false
 	}
 	if next, _ := en.Overdue(e.now()); next != ev { // the host has raised ev in the meantime
 		return true
 	}
 	var d Decision
-	e.decideInBackground(s, en, ev, &f, &d)
+	e.decideInBackground(en, ev, &f, &d)
 	if _, isClose := ev.(SessionClose); !isClose && d.Notifies() {
 		e.reportMissingEvent(ev)
 	}
-	s.reschedule(e, en, e.now())
+	e.reschedule(en)
 	return true
 }

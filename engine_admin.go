@@ -32,7 +32,7 @@ func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, er
 		return e.inspectStored(ctx, account)
 	}
 	if !en.Loaded() && (en.storeQueue == nil || en.storeQueue.nextRead.IsZero()) {
-		e.awaitRead(ctx, s, en, e.cfg.HookTimeout)
+		e.awaitRead(ctx, en, e.cfg.HookTimeout)
 	}
 	st := en.Status(e.now())
 	if l := en.storeQueue; l != nil {
@@ -125,7 +125,7 @@ type ServiceStatus struct {
 // notifications, and no sessions. Waiting goes through all accounts in memory.
 func (e *Engine) Waiting() (all []AccountStatus) {
 	e.ensureStarted()
-	for _, en := range e.accounts {
+	for en := range e.accounts {
 		if rs := en.Waiting(); rs != nil {
 			all = append(all, AccountStatus{Account: en.name, Registrations: rs})
 		}

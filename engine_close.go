@@ -234,7 +234,7 @@ func (e *Engine) finishesWithin(ctx context.Context, limit time.Duration) bool {
 // unfinishedAccounts returns up to limit accounts for which isUnfinished
 // returns true. waitsForStore reports whether one of them waits for the Store.
 func (e *Engine) unfinishedAccounts(limit int) (all []*entry, waitsForStore bool) {
-	for _, en := range e.accounts {
+	for en := range e.accounts {
 		if e.isUnfinished(en) {
 			waitsForStore = waitsForStore || en.waitsForStore()
 			all = append(all, en)
@@ -255,7 +255,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 		if ctx.Err() != nil {
 			break
 		}
-		s := e.shard(en.name)
+		s := en.shard
 		s.mu.Lock()
 		now := e.now()
 		if l := en.storeQueue; l != nil {
@@ -268,7 +268,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 		}
 		e.endHold(en, now)
 		en.flush(now, flushOptions{quiet: e.keeper == nil, refused: refused})
-		s.reschedule(e, en, now)
+		e.reschedule(en)
 		s.mu.Unlock()
 	}
 	e.dispatcher.retryNow()
@@ -334,7 +334,7 @@ func (e *Engine) stopTimers() {
 // without a Decision. If there are none, it returns nil.
 func (e *Engine) removeAccounts() error {
 	var lost UnsentError
-	for s, en := range e.accounts {
+	for en := range e.accounts {
 		lost.Undecided = append(lost.Undecided, e.dropDeferred(en)...)
 		if !en.isSnapshotCurrent() {
 			if (en.stored.exists || en.stored.forHistory) && !en.hasUnsent() {
@@ -342,8 +342,8 @@ func (e *Engine) removeAccounts() error {
 			}
 			lost.Unsent = append(lost.Unsent, en.dropUnsent()...)
 		}
-		s.accounts.Delete(en.name)
-		s.queue.Set(en, time.Time{})
+		en.shard.accounts.Delete(en.name)
+		en.shard.queue.Set(en, time.Time{})
 	}
 	if len(lost.Unsent) == 0 && len(lost.Undecided) == 0 && lost.unkept == 0 {
 		return nil
@@ -423,11 +423,8 @@ type storedSnapshot struct {
 	checksum uint32
 	exists   bool // the Keeper has a snapshot
 	isDue    bool // the next round of writes updates it
-	// upToDate is set when keepCall has found that the stored snapshot is
-	// already the current one.
-	upToDate bool
-	// justChecked is set with upToDate, until the next call of
-	// scheduleSnapshot. That call must not schedule another update.
+	// justChecked is set when keepCall has found that the stored snapshot is
+	// current. The next call of scheduleSnapshot must not schedule an update.
 	justChecked bool
 	// forHistory makes Close store a snapshot even if the account has no unsent
 	// notifications (see selectHistories).
@@ -480,10 +477,10 @@ var snapshotSeed = maphash.MakeSeed()
 
 // updateSnapshot lets the next round of writes update the snapshot of an
 // account. s.mu must be held.
-func (e *Engine) updateSnapshot(s *shard, en *entry) {
+func (e *Engine) updateSnapshot(en *entry) {
 	en.stored.isDue = true
 	en.stored.updateAt = 0
-	e.startWrite(s, en)
+	e.startWrite(en)
 }
 
 // keepCall returns the call that stores a new snapshot of an account. If the
@@ -499,9 +496,8 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 	if e.needsSnapshot(en) {
 		state, sum = en.snapshot()
 	}
-	snap.upToDate = state != nil && sum == snap.checksum
-	snap.justChecked = snap.upToDate
-	if snap.upToDate || state == nil && !snap.exists || !e.mayKeep(en) {
+	snap.justChecked = state != nil && sum == snap.checksum
+	if snap.justChecked || state == nil && !snap.exists || !e.mayKeep(en) {
 		snap.isDue = false
 		return nil
 	}
@@ -552,7 +548,7 @@ func (en *entry) isSnapshotCurrent() bool {
 // the account's snapshot. The shard's mu must be held.
 func (e *Engine) mustUpdateSnapshot(en *entry) bool {
 	if e.needsSnapshot(en) {
-		return !en.stored.upToDate && e.mayKeep(en)
+		return !en.isSnapshotCurrent() && e.mayKeep(en)
 	}
 	return en.stored.exists
 }
@@ -624,15 +620,14 @@ func (e *Engine) storeSnapshots(ctx context.Context) {
 // were active last.
 func (e *Engine) selectHistories() {
 	type candidate struct {
-		s    *shard
 		en   *entry
 		at   instant
 		size int
 	}
 	var all []candidate
-	for s, en := range e.accounts {
+	for en := range e.accounts {
 		if !e.needsSnapshot(en) && en.hasHistory(e.now()) {
-			all = append(all, candidate{s, en, en.lastRemembered, en.estimatedSize()})
+			all = append(all, candidate{en, en.lastRemembered, en.estimatedSize()})
 		}
 	}
 	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.at, a.at) })
@@ -642,9 +637,9 @@ func (e *Engine) selectHistories() {
 		if i == maxHistories || size > maxHistoryBytes {
 			break
 		}
-		c.s.mu.Lock()
+		c.en.shard.mu.Lock()
 		c.en.stored.forHistory = true
-		c.s.mu.Unlock()
+		c.en.shard.mu.Unlock()
 	}
 }
 
@@ -654,20 +649,18 @@ func (e *Engine) selectHistories() {
 func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) bool {
 	ctx, stop := context.WithTimeout(ctx, limit)
 	defer stop()
-	for _, en := range e.accounts {
-		// Check each account at least once, and try again after earlier errors.
-		en.stored.upToDate = false
-		if l := en.storeQueue; l != nil {
+	for en := range e.accounts {
+		if l := en.storeQueue; l != nil { // try again after earlier errors
 			l.nextWrite = time.Time{}
 			l.writeFails = 0
 		}
 	}
 	for {
 		var left []*entry
-		for s, en := range e.accounts {
+		for en := range e.accounts {
 			if e.mustUpdateSnapshot(en) {
 				left = append(left, en)
-				e.updateSnapshot(s, en)
+				e.updateSnapshot(en)
 			}
 		}
 		if len(left) == 0 {
@@ -686,7 +679,7 @@ func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) bool 
 // waitForSnapshot waits while the snapshot of an account is due. It returns
 // false if ctx ends first.
 func (e *Engine) waitForSnapshot(ctx context.Context, en *entry) bool {
-	s := e.shard(en.name)
+	s := en.shard
 	for {
 		s.mu.Lock()
 		wait := en.stored.isDue
@@ -784,8 +777,8 @@ func (e *Engine) restoreAll() {
 			e.ops.add(-1)
 		}
 		if isOver {
-			for s, en := range e.accounts { // see mayKeep
-				s.reschedule(e, en, e.now())
+			for en := range e.accounts { // see mayKeep
+				e.reschedule(en)
 			}
 			return
 		}
@@ -848,9 +841,9 @@ func (e *Engine) restoreOne(k Kept) {
 	}
 	e.affected(en, now, &eff)
 	if en.restored && en.hasUnsent() {
-		e.startRead(s, en)
+		e.startRead(en)
 	}
-	s.reschedule(e, en, now)
+	e.reschedule(en)
 }
 
 // adopt takes over the pending notifications of old, which is an earlier state

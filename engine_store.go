@@ -63,19 +63,23 @@ type storeQueue struct {
 
 // storeCall is a call of a method of the Store.
 type storeCall struct {
-	hook    *hostcall.Func
-	account string // set by nextStoreCall
+	hook *hostcall.Func
 	// ctx ends when nobody needs the call any more.
 	ctx context.Context
 	run func(ctx context.Context) error
 	// apply applies the result of run to the account. The shard's mu is held.
 	apply func(err error)
+
+	// nextStoreCall sets the fields below.
+	call  hostcall.Call
+	e     *Engine
+	en    *entry
+	began time.Time
 }
 
 // storeStats summarises the calls for all accounts.
 type storeStats struct {
 	activeQueues atomic.Int32 // running goroutines of runStoreQueue
-	probed       atomic.Int64 // the time of the last read of probeStore, as an instant
 	// awaitedSince is when Handle began to wait for a read, as an instant. It
 	// is zero if the Store has answered any call since.
 	awaitedSince atomic.Int64
@@ -165,14 +169,14 @@ func (l *storeQueue) isBusy() bool {
 // waitInLine calls f with s.mu held as soon as the account has a slot in the
 // given line. f must see to it that the slot is freed. waitInLine returns the
 // place in the line. s.mu must be held.
-func (e *Engine) waitInLine(in *line.Line, s *shard, en *entry, isCall bool,
+func (e *Engine) waitInLine(in *line.Line, en *entry, isCall bool,
 	f func(slot *line.Task)) *line.Task {
 	slot := &line.Task{Turn: e.cfg.StoreTimeout}
 	e.ops.add(1)
 	in.Go(slot, isCall, func() {
 		defer e.ops.add(-1)
-		s.mu.Lock()
-		defer s.mu.Unlock()
+		en.shard.mu.Lock()
+		defer en.shard.mu.Unlock()
 		if l := en.storeQueue; l != nil && l.late { // the account would only block the slot
 			slot.Done()
 		}
@@ -183,39 +187,40 @@ func (e *Engine) waitInLine(in *line.Line, s *shard, en *entry, isCall bool,
 
 // queueStoreCall adds a call to the account's queue; see storeQueue.calls. s.mu
 // must be held.
-func (e *Engine) queueStoreCall(s *shard, en *entry, call func() *storeCall) {
+func (e *Engine) queueStoreCall(en *entry, call func() *storeCall) {
 	l := en.getStoreQueue()
 	l.calls = append(l.calls, call)
 	if !l.running {
 		l.running = true
 		e.storeStats.activeQueues.Add(1)
 		e.ops.add(1)
-		go e.runStoreQueue(s, en)
+		go e.runStoreQueue(en)
 	}
 }
 
 // runStoreQueue makes the calls in an account's queue, and returns when there
 // are no more.
-func (e *Engine) runStoreQueue(s *shard, en *entry) {
-	hostcall.GrowStack()
-	for c := e.nextStoreCall(s, en); c != nil; c = e.nextStoreCall(s, en) {
-		e.makeStoreCall(s, en, c)
+func (e *Engine) runStoreQueue(en *entry) {
+	for c := e.nextStoreCall(en); c != nil; c = e.nextStoreCall(en) {
+		c.make()
 	}
 	e.ops.add(-1)
 }
 
 // nextStoreCall removes the next call from an account's queue. If it returns
 // nil, runStoreQueue must end.
-func (e *Engine) nextStoreCall(s *shard, en *entry) *storeCall {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	defer func() { s.reschedule(e, en, e.now()) }()
+func (e *Engine) nextStoreCall(en *entry) *storeCall {
+	en.shard.mu.Lock()
+	defer en.shard.mu.Unlock()
+	defer func() { e.reschedule(en) }()
 	l := en.storeQueue
 	for len(l.calls) > 0 {
 		next := l.calls[0]
 		l.calls = slices.Delete(l.calls, 0, 1)
 		if c := next(); c != nil {
-			c.account = en.name
+			c.e = e
+			c.en = en
+			c.began = e.now()
 			return c
 		}
 	}
@@ -225,52 +230,46 @@ func (e *Engine) nextStoreCall(s *shard, en *entry) *storeCall {
 	return nil
 }
 
-// makeStoreCall makes a call and applies its result. If the Store ends the
-// goroutine with runtime.Goexit, the call counts as failed, and a new goroutine
-// continues with the queue.
-func (e *Engine) makeStoreCall(s *shard, en *entry, c *storeCall) {
-	began := e.now()
+// make makes the call, unless it is no longer necessary, and applies its
+// result. If the Store ends the goroutine with runtime.Goexit, the call counts
+// as failed, and a new goroutine continues with the queue.
+func (c *storeCall) make() {
 	exited := true
 	defer func() {
 		if exited {
-			go func() {
-				e.applyStoreCall(s, en, c, began, c.hook.Error(hostcall.ErrPanicked))
-				e.runStoreQueue(s, en)
-			}()
+			c.finish(c.hook.Error(hostcall.ErrPanicked))
+			go c.e.runStoreQueue(c.en)
 		}
 	}()
-	err := e.runStoreCall(s, en, c, began)
+	err := c.ctx.Err()
+	if err == nil {
+		err = c.hook.Run(c.ctx, &c.call, c.en.name, c.e.cfg.StoreTimeout, c.run, c)
+		if err != nil && c.ctx.Err() != nil {
+			err = fmt.Errorf("%w: %w", c.ctx.Err(), err)
+		}
+	}
 	exited = false
-	e.applyStoreCall(s, en, c, began, err)
+	c.finish(err)
 }
 
-// runStoreCall calls c.run, unless the call is no longer necessary.
-func (e *Engine) runStoreCall(s *shard, en *entry, c *storeCall, began time.Time) error {
-	if err := c.ctx.Err(); err != nil {
-		return err
-	}
-	overran := func() {
-		e.storeStats.fail(c.hook.Name, began)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		en.storeQueue.late = true
-	}
-	err := c.hook.Run(c.ctx, c.account, e.cfg.StoreTimeout, c.run, overran)
-	if err != nil && c.ctx.Err() != nil {
-		return fmt.Errorf("%w: %w", c.ctx.Err(), err)
-	}
-	return err
+// Overrun is called if the Store has not returned in time.
+func (c *storeCall) Overrun() {
+	c.e.storeStats.fail(c.hook.Name, c.began)
+	c.en.shard.mu.Lock()
+	defer c.en.shard.mu.Unlock()
+	c.en.storeQueue.late = true
 }
 
-// applyStoreCall applies the result of a call to the account.
-func (e *Engine) applyStoreCall(s *shard, en *entry, c *storeCall, began time.Time, err error) {
+// finish applies the result of the call to the account.
+func (c *storeCall) finish(err error) {
+	e, en := c.e, c.en
 	now := e.now()
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	en.shard.mu.Lock()
+	defer en.shard.mu.Unlock()
 	en.storeQueue.late = false
 	if endedByClose := err != nil && e.closing.Load() && c.ctx.Err() != nil; !endedByClose {
-		e.storeStats.record(c.hook.Name, began, err)
-		e.reportStored(en.name, now, c.hook.Name, now.Sub(began), err)
+		e.storeStats.record(c.hook.Name, c.began, err)
+		e.reportStored(en.name, now, c.hook.Name, now.Sub(c.began), err)
 	}
 	c.apply(err)
 }
@@ -280,15 +279,15 @@ func retryIn(n int) time.Duration { return min(time.Second<<min(n-1, 5), 30*time
 
 // startDueStoreCalls starts the next read and the next write of an account if
 // their time has come. The shard's mu must be held.
-func (e *Engine) startDueStoreCalls(s *shard, en *entry, now time.Time) {
+func (e *Engine) startDueStoreCalls(en *entry, now time.Time) {
 	l := en.storeQueue
 	if !l.nextRead.IsZero() && !now.Before(l.nextRead) {
 		l.nextRead = time.Time{}
-		e.startRead(s, en)
+		e.startRead(en)
 	}
 	if !l.nextWrite.IsZero() && !now.Before(l.nextWrite) {
 		l.nextWrite = time.Time{}
-		e.startWrite(s, en)
+		e.startWrite(en)
 	}
 }
 
@@ -297,7 +296,7 @@ func (e *Engine) startDueStoreCalls(s *shard, en *entry, now time.Time) {
 // startRead starts to read an account's registrations from the Store, unless
 // this is already in progress. It returns a channel that is closed when the
 // read has succeeded or failed. The shard's mu must be held.
-func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
+func (e *Engine) startRead(en *entry) <-chan struct{} {
 	l := en.getStoreQueue()
 	if l.readDone != nil {
 		return l.readDone
@@ -313,26 +312,26 @@ func (e *Engine) startRead(s *shard, en *entry) <-chan struct{} {
 	if en.Loaded() {
 		in = &e.rereads
 	}
-	l.readSlot = e.waitInLine(in, s, en, l.phoneCalls > 0, func(slot *line.Task) {
+	l.readSlot = e.waitInLine(in, en, l.phoneCalls > 0, func(slot *line.Task) {
 		isNeeded := !en.Loaded() || en.isOutdated() || len(l.deferred) > 0 || en.hasUnsent()
 		if isNeeded {
-			e.queueRead(s, en, slot, finished)
+			e.queueRead(en, slot, finished)
 			return
 		}
 		slot.Done()
 		finished(nil)
 		en.releaseStoreQueue()
-		s.reschedule(e, en, e.now())
+		e.reschedule(en)
 	})
 	return l.readDone
 }
 
 // awaitRead starts a read as startRead does, and waits for it until ctx ends,
 // but not longer than limit. s.mu must be held, and is released meanwhile.
-func (e *Engine) awaitRead(ctx context.Context, s *shard, en *entry, limit time.Duration) {
-	done := e.startRead(s, en)
-	s.mu.Unlock()
-	defer s.mu.Lock()
+func (e *Engine) awaitRead(ctx context.Context, en *entry, limit time.Duration) {
+	done := e.startRead(en)
+	en.shard.mu.Unlock()
+	defer en.shard.mu.Lock()
 	select {
 	case <-done:
 	case <-ctx.Done():
@@ -346,7 +345,7 @@ func (l *storeQueue) isReading() bool { return l != nil && l.readDone != nil }
 // queueRead queues a call of Store.List, after which the deferred events are
 // decided. The function finished is then called with the Store's error, with
 // s.mu held. The slot can be nil. s.mu must be held.
-func (e *Engine) queueRead(s *shard, en *entry, slot *line.Task, finished func(err error)) {
+func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error)) {
 	var rs []Registration
 	var began time.Time
 	name := en.name
@@ -366,15 +365,15 @@ func (e *Engine) queueRead(s *shard, en *entry, slot *line.Task, finished func(e
 				e.readFailed(en)
 				return
 			}
-			e.loadRegistrations(s, en, rs)
+			e.loadRegistrations(en, rs)
 			en.readAt = toSeconds(began) // the answer can be late
-			e.decideDeferred(s, en)
+			e.decideDeferred(en)
 		},
 	}
 	if en.Loaded() && len(en.getStoreQueue().deferred) == 0 {
 		call.ctx = e.rereadCtx
 	}
-	e.queueStoreCall(s, en, func() *storeCall { return call })
+	e.queueStoreCall(en, func() *storeCall { return call })
 }
 
 // readFailed schedules the next read, but only if events or restored
@@ -407,8 +406,8 @@ const (
 
 // holdForRead is called when a notification is due. It reports whether the
 // notification has to wait for endHold. s.mu must be held.
-func (e *Engine) holdForRead(s *shard, en *entry, isCall bool, now time.Time) bool {
-	if now.Sub(fromSeconds(en.readAt)) < rereadAfter || e.reread(s, en, isCall, now) <= 0 {
+func (e *Engine) holdForRead(en *entry, isCall bool, now time.Time) bool {
+	if now.Sub(fromSeconds(en.readAt)) < rereadAfter || e.reread(en, isCall, now) <= 0 {
 		return false
 	}
 	en.held = true
@@ -418,25 +417,25 @@ func (e *Engine) holdForRead(s *shard, en *entry, isCall bool, now time.Time) bo
 // holdAgain is called when a notification has got its slot. If it has waited so
 // long that the registrations are old again, holdAgain holds it and returns
 // true. s.mu must be held.
-func (e *Engine) holdAgain(s *shard, en *entry, k Key, now time.Time) bool {
+func (e *Engine) holdAgain(en *entry, k Key, now time.Time) bool {
 	tried := max(toInstant(fromSeconds(en.readAt)), en.holdUntil)
 	r := en.find(k)
 	if r == nil || r.pace.state != paceQueued || now.Sub(tried.time()) < holdAgainAfter {
 		return false
 	}
-	en.hadTurn = e.holdForRead(s, en, r.pace.hasCall(), now)
+	en.hadTurn = e.holdForRead(en, r.pace.hasCall(), now)
 	return en.hadTurn
 }
 
 // reread starts a read of registrations that are in memory, unless the last one
 // has only just failed. It returns how long to wait for the read. s.mu must be
 // held.
-func (e *Engine) reread(s *shard, en *entry, isCall bool, now time.Time) time.Duration {
+func (e *Engine) reread(en *entry, isCall bool, now time.Time) time.Duration {
 	hasJustFailed := !en.storeQueue.isReading() && now.Sub(en.holdUntil.time()) < maxHold
 	if e.hasOwnStore || e.closing.Load() || hasJustFailed {
 		return 0
 	}
-	e.startRead(s, en)
+	e.startRead(en)
 	if isCall {
 		en.storeQueue.readSlot.Hurry()
 		en.holdUntil = min(en.holdUntil, toInstant(now.Add(maxHold/2)))
@@ -464,15 +463,15 @@ func (en *entry) isOutdated() bool { return en.Loaded() && en.readAt == 0 }
 
 // readOutdated reads the registrations before a Decision. It waits no longer
 // than a held notification does. s.mu must be held, and is released meanwhile.
-func (e *Engine) readOutdated(ctx context.Context, s *shard, en *entry, isCall bool) {
-	if limit := e.reread(s, en, isCall, e.now()); limit > 0 {
-		e.awaitRead(ctx, s, en, limit)
+func (e *Engine) readOutdated(ctx context.Context, en *entry, isCall bool) {
+	if limit := e.reread(en, isCall, e.now()); limit > 0 {
+		e.awaitRead(ctx, en, limit)
 	}
 }
 
 // loadRegistrations passes registrations from the Store to the account, and
 // reports them. s.mu must be held.
-func (e *Engine) loadRegistrations(s *shard, en *entry, rs []Registration) {
+func (e *Engine) loadRegistrations(en *entry, rs []Registration) {
 	rs = validRegistrations(en.name, rs, e.policy)
 	if l := en.storeQueue; l != nil {
 		l.readFails = 0
@@ -483,7 +482,7 @@ func (e *Engine) loadRegistrations(s *shard, en *entry, rs []Registration) {
 	var eff Effects
 	en.Load(rs, now, &eff)
 	en.readAt = toSeconds(now)
-	e.storeLogins(s, en, &eff)
+	e.storeLogins(en, &eff)
 	if en.storeQueue != nil {
 		e.removeAgain(en)
 	}
@@ -562,7 +561,7 @@ func (e *Engine) Refresh(ctx context.Context, account string) error {
 	}
 	var failed error
 	done := make(chan struct{})
-	e.queueRead(s, en, nil, func(err error) {
+	e.queueRead(en, nil, func(err error) {
 		failed = err
 		if err != nil {
 			en.readAt = 0
@@ -594,7 +593,7 @@ func (e *Engine) RefreshAll(ctx context.Context) error {
 		return errNotCreated
 	}
 	var accounts []string
-	for _, en := range e.accounts {
+	for en := range e.accounts {
 		accounts = append(accounts, en.name)
 	}
 	errs := make([]error, len(accounts))
@@ -650,19 +649,11 @@ const (
 
 // decideDeferred makes the Decisions on the deferred events of an account. s.mu
 // must be held. decideDeferred releases it while it waits for the host's code.
-func (e *Engine) decideDeferred(s *shard, en *entry) {
+func (e *Engine) decideDeferred(en *entry) {
 	l := en.getStoreQueue()
 	l.deciding = true
 	defer func() { l.deciding = false }()
-	for n := 1; len(l.deferred) > 0; n++ {
-		if n%(hostcall.MaxQueued/2) == 0 && e.reportsDecisions {
-			// Wait for the reports so far, so that none is left out.
-			s.reschedule(e, en, e.now())
-			s.mu.Unlock()
-			e.waitForReports(e.ctx, en.name)
-			s.mu.Lock()
-			continue
-		}
+	for len(l.deferred) > 0 {
 		p := l.deferred[0]
 		hasHooks := p.needs&e.hookNeeds != 0
 		if p.isCall {
@@ -670,25 +661,25 @@ func (e *Engine) decideDeferred(s *shard, en *entry) {
 		}
 		var f Facts
 		if hasHooks {
-			s.reschedule(e, en, e.now()) // for earlier events, because hooks can be slow
+			e.reschedule(en) // for earlier events, because hooks can be slow
 			l.work.Since = p.arrived
 			ctx := e.hookContext(&l.work, p.isCall)
-			if !e.callDecisionHooks(ctx, s, en, p.ev, &f) || len(l.deferred) == 0 {
+			if !e.callDecisionHooks(ctx, en, p.ev, &f) || len(l.deferred) == 0 {
 				return // Close has removed the deferred events
 			}
 		}
-		e.decideOldest(s, en, &f)
+		e.decideOldest(en, &f)
 	}
 }
 
 // decideOldest makes the Decision on the oldest deferred event of an account.
 // s.mu must be held.
-func (e *Engine) decideOldest(s *shard, en *entry, f *Facts) {
+func (e *Engine) decideOldest(en *entry, f *Facts) {
 	l := en.storeQueue
 	p := l.deferred[0]
 	var d Decision
-	e.decideInBackground(s, en, p.ev, f, &d)
-	e.storeLogins(s, en, &d.Effects)
+	e.decideInBackground(en, p.ev, f, &d)
+	e.storeLogins(en, &d.Effects)
 	l.deferred[0] = nil
 	l.deferred = l.deferred[1:]
 	e.countDeferred(l, p, -1)
@@ -787,13 +778,12 @@ var errHurried = errors.New("a phone call cannot wait for the answer")
 // there is no Decision by then, it sets d.Reason to ReasonDeferred.
 //
 // deferEvent must be called with s.mu held, and releases s.mu.
-func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, n needs,
+func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	d *Decision) error {
 	l := en.getStoreQueue()
 	if e.isFull(en, 1) && n&updatesSession == 0 {
-		e.probeStore(s, en)
-		s.reschedule(e, en, e.now())
-		s.mu.Unlock()
+		e.reschedule(en)
+		en.shard.mu.Unlock()
 		d.Reason = ReasonStore
 		return errTooManyDeferred
 	}
@@ -802,11 +792,11 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	l.deferred = append(l.deferred, p)
 	e.countDeferred(l, p, 1)
 	for l.weight > weightBefore && e.isFull(en, 2) && !en.Loaded() {
-		e.decideOldest(s, en, new(Facts))
+		e.decideOldest(en, new(Facts))
 	}
 	// Start a read, unless one is scheduled or decideDeferred is running.
 	if l.nextRead.IsZero() && !l.deciding {
-		e.startRead(s, en)
+		e.startRead(en)
 	}
 	if p.isCall && l.isReading() {
 		l.readSlot.Hurry()
@@ -824,9 +814,9 @@ func (e *Engine) deferEvent(ctx context.Context, s *shard, en *entry, ev Event, 
 	if line.WorkOf(ctx) != nil && !l.deciding { // other accounts need the caller's worker
 		limit = min(limit, maxHold)
 	}
-	s.reschedule(e, en, now)
-	s.mu.Unlock()
-	_ = p.await(ctx, s, limit, 0)
+	e.reschedule(en)
+	en.shard.mu.Unlock()
+	_ = p.await(ctx, en.shard, limit, 0)
 	if p.answered {
 		e.waitForReports(context.WithoutCancel(ctx), d.Account)
 	}
@@ -854,21 +844,6 @@ func (e *Engine) isFull(en *entry, times int) bool {
 	}
 	all := e.deferredWeight.Load()
 	return (fails || e.storeStats.isFailing()) && all/int64(times) >= int64(e.cfg.MaxDeferred)
-}
-
-// probeStore is called for a refused event. It reads the registrations of the
-// account, but at most once a second for all accounts. So the Engine notices at
-// once that the Store works again. s.mu must be held.
-func (e *Engine) probeStore(s *shard, en *entry) {
-	if en.storeQueue.isBusy() {
-		return
-	}
-	now := toInstant(e.now())
-	last := e.storeStats.probed.Load()
-	isDue := now-instant(last) >= instant(time.Second)
-	if isDue && e.storeStats.probed.CompareAndSwap(last, int64(now)) {
-		e.startRead(s, en)
-	}
 }
 
 // newDeferredEvent returns a deferredEvent with a copy of ev. Handle expects

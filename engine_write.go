@@ -19,7 +19,7 @@ import (
 // changeRegistrations handles an event that adds or removes registrations, and
 // waits until the Store has made the change. It must be called with s.mu held,
 // and releases s.mu.
-func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, ev Event,
+func (e *Engine) changeRegistrations(ctx context.Context, en *entry, ev Event,
 	d *Decision) error {
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel() // if the call of Store.Enable has not started by then, it is not made
@@ -28,14 +28,14 @@ func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, e
 	p := &deferredEvent{ev: copyEvent(ev, unedited), decision: d, done: make(chan struct{})}
 	enable, isEnable := p.ev.(PushEnable)
 	if isEnable {
-		e.queueEnable(callCtx, s, en, p)
+		e.queueEnable(callCtx, en, p)
 	} else {
-		e.queueRemoval(s, en, p)
+		e.queueRemoval(en, p)
 	}
-	s.reschedule(e, en, e.now())
-	s.mu.Unlock()
+	e.reschedule(en)
+	en.shard.mu.Unlock()
 	limit := e.cfg.StoreTimeout
-	err := p.await(ctx, s, limit+hostcall.Grace, min(hostcall.Grace, limit))
+	err := p.await(ctx, en.shard, limit+hostcall.Grace, min(hostcall.Grace, limit))
 	if !p.answered {
 		d.Reason = ReasonStore
 		if isEnable {
@@ -53,11 +53,11 @@ func (e *Engine) changeRegistrations(ctx context.Context, s *shard, en *entry, e
 // refuseEnable reports that a client has asked for a push service that the
 // policy does not allow, and returns the error for Handle. It must be called
 // with s.mu held, and releases s.mu.
-func (e *Engine) refuseEnable(ctx context.Context, s *shard, en *entry, ev PushEnable,
+func (e *Engine) refuseEnable(ctx context.Context, en *entry, ev PushEnable,
 	d *Decision) error {
-	now := e.decide(s, en, ev, new(Facts), d)
-	s.reschedule(e, en, now)
-	s.mu.Unlock()
+	e.decide(en, ev, new(Facts), d)
+	e.reschedule(en)
+	en.shard.mu.Unlock()
 	e.waitForReports(context.WithoutCancel(ctx), d.Account)
 	err := fmt.Errorf("%w: %.100q", ErrServiceNotAllowed, ev.Service)
 	e.warn("push: a client's request to enable push was refused", ev.Session.Account, err)
@@ -88,7 +88,7 @@ var (
 
 // queueEnable queues the calls for a request to enable push. The Engine makes
 // the Decision when the Store has confirmed the change. s.mu must be held.
-func (e *Engine) queueEnable(ctx context.Context, s *shard, en *entry, p *deferredEvent) {
+func (e *Engine) queueEnable(ctx context.Context, en *entry, p *deferredEvent) {
 	refuse := func(err error) {
 		e.reportStored(en.name, e.now(), e.hooks.enable.Name, 0, err)
 		p.fail(en, err)
@@ -99,16 +99,16 @@ func (e *Engine) queueEnable(ctx context.Context, s *shard, en *entry, p *deferr
 	}
 	l := en.getStoreQueue()
 	enable := en.withDeviceName(p.ev).(PushEnable)
-	call := e.enableCall(s, en, p, enable)
+	call := e.enableCall(en, p, enable)
 	call.ctx = ctx
 	if en.mustWrite() || l.running {
-		e.queueRound(s, en, nil) // the Store looks at the Health of registrations
+		e.queueRound(en, nil) // the Store looks at the Health of registrations
 	}
 	// A removal that is repeated later would remove the new registration.
 	conflicts := func(rm *removal) bool {
 		return rm.failed && (rm.names(enable.Key) || enable.IsPush2() && rm.device == enable.Node)
 	}
-	e.queueStoreCall(s, en, func() *storeCall {
+	e.queueStoreCall(en, func() *storeCall {
 		if slices.ContainsFunc(l.removals, conflicts) {
 			refuse(errNotRemoved)
 			return nil
@@ -129,7 +129,7 @@ func (p *deferredEvent) fail(en *entry, err error) {
 // Enable also returns the registrations that the account had before. So the
 // Engine needs no call of Store.List for the deferred events, which are older
 // than the request.
-func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEnable) *storeCall {
+func (e *Engine) enableCall(en *entry, p *deferredEvent, enable PushEnable) *storeCall {
 	r := en.newRegistration(enable, e.now())
 	if r.Client == "" {
 		r.Client = en.deferredClient(enable.Session.ID)
@@ -143,17 +143,17 @@ func (e *Engine) enableCall(s *shard, en *entry, p *deferredEvent, enable PushEn
 			return err
 		},
 		apply: func(err error) {
-			s.registrationChanges.Add(1)
+			en.shard.registrationChanges.Add(1)
 			if err != nil {
 				en.readAt = 0 // the change may have been made
 				p.fail(en, err)
 				return
 			}
-			e.loadRegistrations(s, en, before) // another process may have changed them
-			e.decideDeferred(s, en)
-			e.resetHealth(s, en, r.Key, before)
+			e.loadRegistrations(en, before) // another process may have changed them
+			e.decideDeferred(en)
+			e.resetHealth(en, r.Key, before)
 			var d Decision
-			e.decideInBackground(s, en, enable, new(Facts), &d) // with the Store's key
+			e.decideInBackground(en, enable, new(Facts), &d) // with the Store's key
 			en.useStoredTime(&r)
 			e.removeAgain(en) // for the removals that came after the request
 			p.answer(&d, nil)
@@ -186,7 +186,7 @@ func (e *Engine) storeRegistration(ctx context.Context, r *Registration,
 // If the registration is new or was disabled, the Store must neither keep nor
 // receive its earlier errors. The argument before contains the registrations
 // that the Store had. s.mu must be held.
-func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) {
+func (e *Engine) resetHealth(en *entry, k Key, before []Registration) {
 	old := en.find(k)
 	if old != nil && !old.isDisabled() {
 		return
@@ -213,7 +213,7 @@ func (e *Engine) resetHealth(s *shard, en *entry, k Key, before []Registration) 
 	if old.succeeded != 0 {
 		u = Update{Succeeded: old.succeeded.time()}
 	}
-	e.queueUpdate(s, en, k, u)
+	e.queueUpdate(en, k, u)
 }
 
 // useStoredTime copies the field Enabled of a stored registration to the
@@ -277,7 +277,7 @@ func hasFailed(rm *removal) bool { return rm.failed }
 
 // queueRemoval removes registrations from memory, and queues the calls that
 // remove them from the Store. s.mu must be held.
-func (e *Engine) queueRemoval(s *shard, en *entry, p *deferredEvent) {
+func (e *Engine) queueRemoval(en *entry, p *deferredEvent) {
 	l := en.getStoreQueue()
 	rm := en.newRemoval(p, e.now())
 	isFull := len(l.removals) >= maxDeferred || e.removalCount.Load() >= int64(e.cfg.MaxDeferred)
@@ -289,22 +289,22 @@ func (e *Engine) queueRemoval(s *shard, en *entry, p *deferredEvent) {
 		en.releaseStoreQueue()
 		return
 	}
-	e.decideInBackground(s, en, p.ev, new(Facts), &rm.decision)
+	e.decideInBackground(en, p.ev, new(Facts), &rm.decision)
 	l.removals = append(l.removals, rm)
 	e.removalCount.Add(1)
 	if e.hasTooManyHanging() {
-		e.applyRemoval(s, en, rm, nil, errTooManyChanges)
+		e.applyRemoval(en, rm, nil, errTooManyChanges)
 		return
 	}
-	e.queueReadForRemovals(s, en)
-	e.queueStoreCall(s, en, func() *storeCall { return e.removeCall(s, en, rm) })
+	e.queueReadForRemovals(en)
+	e.queueStoreCall(en, func() *storeCall { return e.removeCall(en, rm) })
 }
 
 // queueReadForRemovals queues a read of the registrations, if a removal needs
 // them. s.mu must be held.
-func (e *Engine) queueReadForRemovals(s *shard, en *entry) {
+func (e *Engine) queueReadForRemovals(en *entry) {
 	if slices.ContainsFunc(en.storeQueue.removals, en.needsRead) {
-		e.queueRead(s, en, nil, func(error) {})
+		e.queueRead(en, nil, func(error) {})
 	}
 }
 
@@ -339,14 +339,14 @@ func (rm *removal) isEmpty() bool { return rm.key.Service == "" && rm.reason != 
 
 // removeCall returns the call of Store.Remove, or nil if none is necessary.
 // s.mu must be held.
-func (e *Engine) removeCall(s *shard, en *entry, rm *removal) *storeCall {
+func (e *Engine) removeCall(en *entry, rm *removal) *storeCall {
 	if en.needsRead(rm) {
-		e.applyRemoval(s, en, rm, nil, errNotRead)
+		e.applyRemoval(en, rm, nil, errNotRead)
 		return nil
 	}
 	e.removeRest(en, rm, nil) // the device's session may have been deferred
 	if rm.isEmpty() {
-		e.applyRemoval(s, en, rm, nil, nil)
+		e.applyRemoval(en, rm, nil, nil)
 		return nil
 	}
 	var removed []Key
@@ -363,7 +363,7 @@ func (e *Engine) removeCall(s *shard, en *entry, rm *removal) *storeCall {
 			}
 			return err
 		},
-		apply: func(err error) { e.applyRemoval(s, en, rm, removed, err) },
+		apply: func(err error) { e.applyRemoval(en, rm, removed, err) },
 	}
 }
 
@@ -386,8 +386,8 @@ func (rm *removal) keys(ctx context.Context, store Store, account string) (keys 
 }
 
 // applyRemoval applies the results of Store.Remove. s.mu must be held.
-func (e *Engine) applyRemoval(s *shard, en *entry, rm *removal, removed []Key, err error) {
-	s.registrationChanges.Add(1)
+func (e *Engine) applyRemoval(en *entry, rm *removal, removed []Key, err error) {
+	en.shard.registrationChanges.Add(1)
 	e.removeRest(en, rm, removed)
 	l := en.storeQueue
 	if rm.failed && err == nil {
@@ -410,7 +410,7 @@ func (e *Engine) applyRemoval(s *shard, en *entry, rm *removal, removed []Key, e
 	if err != nil {
 		l.writeFailed = true
 		if l.rounds == 0 {
-			e.endRound(s, en)
+			e.endRound(en)
 		}
 		rm.decision.Reason = ReasonStore
 		rm.request.answer(&rm.decision, fmt.Errorf("%w: %w", ErrStore, err))
@@ -422,7 +422,7 @@ func (e *Engine) applyRemoval(s *shard, en *entry, rm *removal, removed []Key, e
 			en.Load(nil, e.now(), &Effects{})
 		}
 		l.nextRead = time.Time{}
-		e.decideDeferred(s, en)
+		e.decideDeferred(en)
 	}
 	rm.request.answer(&rm.decision, nil)
 }
@@ -498,16 +498,16 @@ func (en *entry) mustWrite() bool {
 // startWrite begins a round as soon as it has a slot. It does nothing if there
 // is nothing to write, or if a round or the pause after it has not ended. s.mu
 // must be held.
-func (e *Engine) startWrite(s *shard, en *entry) {
+func (e *Engine) startWrite(en *entry) {
 	if !en.mustWrite() || en.writeSlot != nil {
 		return
 	}
 	if l := en.storeQueue; l != nil && (l.rounds > 0 || !l.nextWrite.IsZero()) {
 		return
 	}
-	en.writeSlot = e.waitInLine(&e.writes, s, en, false, func(slot *line.Task) {
+	en.writeSlot = e.waitInLine(&e.writes, en, false, func(slot *line.Task) {
 		en.writeSlot = nil
-		e.queueRound(s, en, slot)
+		e.queueRound(en, slot)
 	})
 }
 
@@ -527,30 +527,30 @@ func (e *Engine) cancelNeedlessWrite(en *entry) {
 
 // queueRound queues the calls of a round. The slot can be nil. s.mu must be
 // held.
-func (e *Engine) queueRound(s *shard, en *entry, slot *line.Task) {
+func (e *Engine) queueRound(en *entry, slot *line.Task) {
 	l := en.getStoreQueue()
 	l.rounds++
-	e.queueReadForRemovals(s, en)
+	e.queueReadForRemovals(en)
 	for _, rm := range l.removals {
-		e.queueStoreCall(s, en, func() *storeCall {
+		e.queueStoreCall(en, func() *storeCall {
 			if !hasFailed(rm) {
 				return nil
 			}
-			return e.removeCall(s, en, rm)
+			return e.removeCall(en, rm)
 		})
 	}
-	e.queueStoreCall(s, en, func() *storeCall { return e.healthCall(s, en) })
-	e.queueStoreCall(s, en, func() *storeCall { return e.keepCall(en) })
-	e.queueStoreCall(s, en, func() *storeCall {
+	e.queueStoreCall(en, func() *storeCall { return e.healthCall(en) })
+	e.queueStoreCall(en, func() *storeCall { return e.keepCall(en) })
+	e.queueStoreCall(en, func() *storeCall {
 		slot.Done()
 		l.rounds--
-		e.endRound(s, en)
+		e.endRound(en)
 		return nil
 	})
 }
 
 // endRound begins the next round, or the pause before it. s.mu must be held.
-func (e *Engine) endRound(s *shard, en *entry) {
+func (e *Engine) endRound(en *entry) {
 	l := en.storeQueue
 	if l.writeFailed && en.mustWrite() {
 		l.writeFails++
@@ -560,7 +560,7 @@ func (e *Engine) endRound(s *shard, en *entry) {
 		l.nextWrite = time.Time{}
 	}
 	l.writeFailed = false
-	e.startWrite(s, en)
+	e.startWrite(en)
 }
 
 // This part writes changes of a registration's Health to the Store.
@@ -617,7 +617,7 @@ const maxUnwritten = 1 << 14
 
 // queueUpdate adds a change to the health updates of an account, and calls
 // startWrite. The shard's mu must be held.
-func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
+func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
 	l := en.getStoreQueue()
 	i := slices.IndexFunc(l.unwritten, func(u healthUpdate) bool { return u.key == k })
 	if i < 0 {
@@ -630,7 +630,7 @@ func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
 		i = len(l.unwritten) - 1
 	}
 	l.unwritten[i].add(u)
-	e.startWrite(s, en)
+	e.startWrite(en)
 }
 
 // storeLogins writes to the Store which disabled registrations are tried once
@@ -640,11 +640,11 @@ func (e *Engine) queueUpdate(s *shard, en *entry, k Key, u Update) {
 // If a session has ended before the registrations were read, storeLogins starts
 // to read them, unless the Store is failing or busy. The device then gets its
 // extra try at its next login.
-func (e *Engine) storeLogins(s *shard, en *entry, eff *Effects) {
+func (e *Engine) storeLogins(en *entry, eff *Effects) {
 	for i := range eff.Changes {
 		if c := &eff.Changes[i]; c.Reason == ReasonDeviceBack {
 			h := en.find(c.Key).health()
-			e.queueUpdate(s, en, c.Key, Update{Disabled: h.Disabled, Cause: h.Cause})
+			e.queueUpdate(en, c.Key, Update{Disabled: h.Disabled, Cause: h.Cause})
 		}
 	}
 	if en.closedBeforeLoad == nil {
@@ -652,7 +652,7 @@ func (e *Engine) storeLogins(s *shard, en *entry, eff *Effects) {
 	}
 	readScheduled := en.storeQueue != nil && !en.storeQueue.nextRead.IsZero()
 	if !readScheduled && !e.isStoreAway() && e.reads.Waiting() < 3*storeSlots {
-		e.startRead(s, en)
+		e.startRead(en)
 	}
 }
 
@@ -673,59 +673,48 @@ func (e *Engine) dropUpdates(en *entry, match func(up *healthUpdate) bool) {
 
 // healthCall returns the call that writes the health updates to the Store, or
 // nil if there are none. s.mu must be held.
-func (e *Engine) healthCall(s *shard, en *entry) *storeCall {
+func (e *Engine) healthCall(en *entry) *storeCall {
 	l := en.storeQueue
 	if len(l.unwritten) == 0 {
 		return nil
 	}
-	w := &healthWrite{store: e.cfg.Store, account: en.name, left: l.unwritten}
-	taken := len(l.unwritten)
+	left := l.unwritten // the updates that the Store has not received
+	taken := len(left)
 	l.unwritten = nil
+	removed := false // another process has removed one of the registrations
+	run := func(ctx context.Context) error {
+		for ; len(left) > 0; left = left[1:] {
+			err := left[0].write(ctx, e.cfg.Store, en.name)
+			if errors.Is(err, ErrNotRegistered) {
+				removed = true
+			} else if err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 	apply := func(err error) {
 		before := taken + len(l.unwritten)
-		l.unwritten = mergeUpdates(w.left, l.unwritten)
+		l.unwritten = mergeUpdates(left, l.unwritten)
 		e.unwrittenCount.Add(int64(len(l.unwritten) - before))
-		if w.removed {
+		if removed {
 			en.readAt = 0
-			e.startRead(s, en)
+			e.startRead(en)
 		}
 		if err != nil {
 			l.writeFailed = true
 		}
 	}
-	return &storeCall{hook: &e.hooks.update, ctx: e.storeCtx, run: w.run, apply: apply}
+	return &storeCall{hook: &e.hooks.update, ctx: e.storeCtx, run: run, apply: apply}
 }
 
-// healthWrite is the state of a call that writes health updates.
-type healthWrite struct {
-	store   Store
-	account string
-	left    []healthUpdate // the updates that the Store has not received
-	removed bool           // another process has removed one of the registrations
-}
-
-// run implements storeCall.run.
-func (w *healthWrite) run(ctx context.Context) error {
-	for ; len(w.left) > 0; w.left = w.left[1:] {
-		err := w.write(ctx, &w.left[0])
-		if errors.Is(err, ErrNotRegistered) {
-			w.removed = true
-		} else if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// write passes the changes of one registration to the Store.
-func (w *healthWrite) write(ctx context.Context, up *healthUpdate) error {
+// write passes the changes to the Store.
+func (up *healthUpdate) write(ctx context.Context, store Store, account string) error {
 	for _, u := range up.updates() {
-		if err := w.store.Update(ctx, w.account, up.key, u); err != nil {
+		if err := store.Update(ctx, account, up.key, u); err != nil {
 			return err
 		}
-		if !u.Succeeded.IsZero() { // a retry must not repeat this part
-			up.lastSuccess = time.Time{}
-		}
+		up.lastSuccess = time.Time{} // it comes first, and a retry must not repeat it
 	}
 	return nil
 }

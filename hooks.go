@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/xmpp-push/push/internal/hostcall"
@@ -36,6 +37,8 @@ type hostCode struct {
 	start time.Time // when init was called
 	wall  time.Time // start without its monotonic clock reading
 	ops   opCounter
+	// timers is for all lines; see line.Line.Timers.
+	timers sync.Pool
 
 	// ctx is the context for all calls of the host's code. It ends when the
 	// Engine has stopped.
@@ -131,6 +134,7 @@ func (h *hostCode) initHooks() {
 		f.Name = f.name
 		f.Line.Slots = f.slots
 		f.Line.MaxLate = maxHanging
+		f.Line.Timers = &h.timers
 		f.MaxHanging = maxHanging
 		f.Report = h.logPanic
 	}
@@ -219,14 +223,14 @@ func askHook[T any](ctx context.Context, h *hostCode, f *hostcall.Func, account 
 //
 // s.mu must be held. callDecisionHooks releases it during each call. Meanwhile
 // the Engine can make the Decision on a later event of the account.
-func (e *Engine) callDecisionHooks(ctx context.Context, s *shard, en *entry, ev Event,
+func (e *Engine) callDecisionHooks(ctx context.Context, en *entry, ev Event,
 	f *Facts) bool {
 	withoutLock := func(callHooks func()) {
 		en.inHooks++
 		e.ops.add(1)
-		s.mu.Unlock()
+		en.shard.mu.Unlock()
 		callHooks()
-		s.mu.Lock()
+		en.shard.mu.Lock()
 		e.ops.add(-1)
 		en.inHooks--
 	}
@@ -467,7 +471,7 @@ func (h *hostCode) reportReplied(n *Notification, reply Reply, res Result, at ti
 	h.logReply(n, reply, res, took)
 	for _, o := range h.observers {
 		if o.Replied != nil {
-			sent := *n
+			sent, reply, res := *n, reply, res // only these copies escape to the heap
 			post(o.queue, n.Account, func() { o.Replied(at, &sent, reply, res, took) })
 		}
 	}

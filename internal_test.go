@@ -156,10 +156,10 @@ func TestQueueUpdateLimit(t *testing.T) {
 	en.getStoreQueue().nextWrite = time.Unix(1, 0) // the last write has failed
 	e.unwrittenCount.Store(maxUnwritten - 1)
 	last, succeeded, disabled := Key{Node: "last"}, Key{Node: "succeeded"}, Key{Node: "disabled"}
-	e.queueUpdate(s, en, last, Update{Succeeded: time.Unix(1, 0)})
-	e.queueUpdate(s, en, succeeded, Update{Succeeded: time.Unix(1, 0)})
-	e.queueUpdate(s, en, disabled, Update{Disabled: time.Unix(1, 0)})
-	e.queueUpdate(s, en, last, Update{Succeeded: time.Unix(2, 0)})
+	e.queueUpdate(en, last, Update{Succeeded: time.Unix(1, 0)})
+	e.queueUpdate(en, succeeded, Update{Succeeded: time.Unix(1, 0)})
+	e.queueUpdate(en, disabled, Update{Disabled: time.Unix(1, 0)})
+	e.queueUpdate(en, last, Update{Succeeded: time.Unix(2, 0)})
 	expect(t, "en.storeQueue.unwritten", en.storeQueue.unwritten, []healthUpdate{
 		{key: last, lastSuccess: time.Unix(2, 0)},
 		{key: disabled, sinceSuccess: Update{Disabled: time.Unix(1, 0)}},

@@ -177,47 +177,61 @@ func (f *Func) Panicked(r any) error {
 // Error returns err with the function's name.
 func (f *Func) Error(err error) error { return fmt.Errorf("%w: %s", err, f.Name) }
 
-// A call is a call of a Func that has a slot.
-type call struct {
-	line.Task
+// A Call is the memory for one call of a Func.
+type Call struct {
+	task    line.Task
 	f       *Func
 	account string
 	ctx     Context
+	watcher line.Watcher
 }
 
+// Overrun implements line.Watcher.
+func (c *Call) Overrun() {
+	c.f.Overran(c.account)
+	c.watcher.Overrun()
+}
+
+// Cancel ends the context of the call, even if the call has not begun.
+func (c *Call) Cancel() { c.ctx.End() }
+
+// watcherFunc is a function as a line.Watcher.
+type watcherFunc func()
+
+func (f watcherFunc) Overrun() { f() }
+
 // begin waits for a slot, and starts the time limit of a call. It does not wait
-// while giveUp is set. The function overran is called if the call hangs.
-func (f *Func) begin(ctx context.Context, account string, limit time.Duration,
-	giveUp *line.Signal, overran func()) (*call, error) {
-	c := &call{f: f, account: account}
-	c.Turn = max(limit, limit+Grace) // the sum can overflow
-	c.Overrun = func() {
-		f.Overran(account)
-		overran()
-	}
-	if err := f.Line.Enter(ctx, &c.Task, giveUp); err != nil {
+// while giveUp is set. The Watcher is notified if the call hangs.
+func (f *Func) begin(ctx context.Context, c *Call, account string, limit time.Duration,
+	giveUp *line.Signal, w line.Watcher) error {
+	c.f = f
+	c.account = account
+	c.watcher = w
+	c.task.Turn = max(limit, limit+Grace) // the sum can overflow
+	c.task.Watcher = c
+	if err := f.Line.Enter(ctx, &c.task, giveUp); err != nil {
 		f.Skip()
 		if err == line.ErrGaveUp {
 			err = ErrHanging
 		}
-		return nil, f.Error(err)
+		return f.Error(err)
 	}
 	c.ctx.Parent = ctx
 	c.ctx.Until = time.Now().Add(limit)
-	return c, nil
+	return nil
 }
 
 // run makes the call in the current goroutine.
-func (c *call) run(do func(ctx context.Context) error) error {
+func (c *Call) run(do func(ctx context.Context) error) error {
 	defer c.end()
 	return c.f.Guard(func() error { return do(&c.ctx) })
 }
 
 // end records that the call has returned.
-func (c *call) end() {
+func (c *Call) end() {
 	f := c.f
 	c.ctx.End()
-	if c.Done() {
+	if c.task.Done() {
 		f.Returned(c.account)
 		return
 	}
@@ -232,19 +246,18 @@ func (c *call) end() {
 }
 
 // timedOut reports whether the call has reached its time limit.
-func (c *call) timedOut() bool { return !time.Now().Before(c.ctx.Until) }
+func (c *Call) timedOut() bool { return !time.Now().Before(c.ctx.Until) }
 
 // Run makes a call for an account in the current goroutine, and returns its
 // error. It is for calls whose result matters even if it is late, so it never
 // leaves a call out. The caller must limit its hanging calls.
 //
 // The call's context ends after limit. If the call has not returned soon after
-// that, Run calls overran in another goroutine. Run returns only after overran.
+// that, Run notifies w in another goroutine. Run returns only after that.
 // If the call ends the goroutine, Run does not return.
-func (f *Func) Run(ctx context.Context, account string, limit time.Duration,
-	do func(ctx context.Context) error, overran func()) error {
-	c, err := f.begin(ctx, account, limit, nil, overran)
-	if err != nil {
+func (f *Func) Run(ctx context.Context, c *Call, account string, limit time.Duration,
+	do func(ctx context.Context) error, w line.Watcher) error {
+	if err := f.begin(ctx, c, account, limit, nil, w); err != nil {
 		return err
 	}
 	return c.run(do)
@@ -275,10 +288,9 @@ func Ask[T any](
 		err error
 	}
 	answers := make(chan answer, 2) // the first one counts
-	c, err := f.begin(ctx, account, limit, &f.down, func() {
-		answers <- answer{err: f.Error(ErrOverrun)}
-	})
-	if err != nil {
+	overran := watcherFunc(func() { answers <- answer{err: f.Error(ErrOverrun)} })
+	c := new(Call)
+	if err := f.begin(ctx, c, account, limit, &f.down, overran); err != nil {
 		return none, err
 	}
 	go func() {
@@ -293,7 +305,7 @@ func Ask[T any](
 	select {
 	case a = <-answers:
 	case <-ctx.Done():
-		defer time.AfterFunc(Grace, c.EndTurn).Stop()
+		defer time.AfterFunc(Grace, c.task.EndTurn).Stop()
 		a = <-answers
 	}
 	if a.err == errExited {

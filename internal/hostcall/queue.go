@@ -205,8 +205,9 @@ func (q *Queue) makeCall(a *accountQueue, c queuedCall) {
 		}
 		giveUp = &q.down
 	}
-	call, err := q.begin(q.Context, a.name, q.Limit, giveUp, func() { q.overran(a) })
-	if err != nil {
+	call := new(Call)
+	overran := watcherFunc(func() { q.overran(a) })
+	if q.begin(q.Context, call, a.name, q.Limit, giveUp, overran) != nil {
 		return
 	}
 	_ = call.run(func(context.Context) error {

@@ -26,6 +26,9 @@ type Line struct {
 	// MaxLate is the number of late tasks that can run in addition. Further
 	// ones count as if they still had a slot.
 	MaxLate int
+	// Timers keeps the timers of tasks for later ones. It must be nil if the
+	// Line can be used in several bubbles of testing/synctest.
+	Timers *sync.Pool
 
 	mu            sync.Mutex // guards the fields below, and Task.place
 	calls, others list.List  // the waiting tasks, oldest first
@@ -36,16 +39,25 @@ type Line struct {
 type Task struct {
 	// Turn is how long the task may keep its slot. It must be positive.
 	Turn time.Duration
-	// Overrun is called when the task becomes late. It can be nil.
-	Overrun func()
+	// Watcher can be nil.
+	Watcher Watcher
 
 	line  *Line
-	start func()        // called with Line.mu held when the task gets its slot
+	start func()        // called in a new goroutine when the task gets its slot
 	place *list.Element // the place in the Line, while the task waits
-	timer *time.Timer   // calls EndTurn
+	timer *turnTimer
 
 	mu           sync.Mutex // guards the fields below
 	isLate, done bool
+}
+
+// A Watcher learns that a task has become late.
+type Watcher interface{ Overrun() }
+
+// turnTimer calls EndTurn for a task.
+type turnTimer struct {
+	*time.Timer
+	task *Task
 }
 
 // Go calls f in a new goroutine as soon as t has a slot. t.Done must be called
@@ -55,7 +67,7 @@ func (l *Line) Go(t *Task, isCall bool, f func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t.line = l
-	t.start = func() { go f() }
+	t.start = f
 	l.add(t, isCall)
 }
 
@@ -137,9 +149,19 @@ func (l *Line) hasRoom(isCall bool) bool {
 // begin gives a slot to a task. l.mu must be held.
 func (l *Line) begin(t *Task) {
 	l.running++
-	t.timer = time.AfterFunc(t.Turn, t.EndTurn)
+	if l.Timers != nil {
+		t.timer, _ = l.Timers.Get().(*turnTimer)
+	}
+	if t.timer == nil {
+		timer := &turnTimer{task: t}
+		timer.Timer = time.AfterFunc(t.Turn, func() { timer.task.EndTurn() })
+		t.timer = timer
+	} else {
+		t.timer.task = t
+		t.timer.Reset(t.Turn)
+	}
 	if t.start != nil {
-		t.start()
+		go t.start()
 	}
 }
 
@@ -193,8 +215,8 @@ func (t *Task) EndTurn() {
 		return
 	}
 	t.isLate = true
-	if t.Overrun != nil {
-		t.Overrun()
+	if t.Watcher != nil {
+		t.Watcher.Overrun()
 	}
 	l := t.line
 	l.mu.Lock()
@@ -220,7 +242,10 @@ func (t *Task) Done() (wasLate bool) {
 	l := t.line
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	t.timer.Stop()
+	if t.timer.Stop() && l.Timers != nil {
+		t.timer.task = nil
+		l.Timers.Put(t.timer)
+	}
 	if t.isLate {
 		l.late--
 	} else {

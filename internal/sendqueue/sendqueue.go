@@ -15,7 +15,6 @@
 package sendqueue
 
 import (
-	"container/list"
 	"slices"
 	"time"
 )
@@ -66,9 +65,27 @@ type Publish struct {
 	Device
 	Lane Lane
 
-	place *list.Element // in its lane, or in Queue.sent; nil if it has lost its slot
-	began time.Time     // when it got its slot
-	lent  bool          // it has lent its slot, and has not got another one
+	prev, next *Publish  // its neighbours in its lane
+	began      time.Time // when it got its slot
+	lent       bool      // it has lent its slot, and has not got another one
+}
+
+// A list links the publishes of a lane. Unlike that of container/list, it needs
+// no further memory for them.
+type list struct{ first, last *Publish }
+
+// join makes a and b neighbours. Nil stands for an end of the list.
+func (l *list) join(a, b *Publish) {
+	if a == nil {
+		l.first = b
+	} else {
+		a.next = b
+	}
+	if b == nil {
+		l.last = a
+	} else {
+		b.prev = a
+	}
 }
 
 // A Queue contains the notifications that wait for a push service, and the
@@ -80,9 +97,10 @@ type Queue struct {
 	// MaxLent is the number of lent slots beyond which only calls begin.
 	MaxLent int
 
-	lanes   [numLanes]list.List // each oldest first
+	lanes   [numLanes]list      // each oldest first
 	waiting map[Device]*Publish // the elements of lanes
-	sent    list.List           // the publishes with a slot, oldest first
+	removed int                 // from this map
+	sent    []*Publish          // the publishes with a slot, oldest first
 	used    [numLanes]int       // the number of these publishes, by lane
 	lent    int                 // the number of publishes that have lent their slot
 	ready   []*Publish          // those that need a slot again, oldest first
@@ -97,9 +115,10 @@ type Queue struct {
 	extraAt time.Time
 }
 
-// Add adds the notification of a device. If the device already waits, it can
-// only move to a lower lane.
-func (q *Queue) Add(d Device, lane Lane) {
+// Add adds the notification of a device at the end of a lane, or at its front
+// if it has already had its turn. If the device still waits, it can only move
+// to a lower lane.
+func (q *Queue) Add(d Device, lane Lane, hadTurn bool) {
 	if p := q.waiting[d]; p != nil && p.Lane <= lane {
 		return
 	}
@@ -108,14 +127,14 @@ func (q *Queue) Add(d Device, lane Lane) {
 		q.waiting = make(map[Device]*Publish)
 	}
 	p := &Publish{Device: d, Lane: lane}
-	p.place = q.lanes[lane].PushBack(p)
 	q.waiting[d] = p
-}
-
-// Hurry moves a waiting notification to the front of its lane.
-func (q *Queue) Hurry(d Device) {
-	if p := q.waiting[d]; p != nil {
-		q.lanes[p.Lane].MoveToFront(p.place)
+	l := &q.lanes[lane]
+	if hadTurn {
+		l.join(p, l.first)
+		l.first = p
+	} else {
+		l.join(l.last, p)
+		l.last = p
 	}
 }
 
@@ -125,10 +144,13 @@ func (q *Queue) Remove(d Device) {
 	if p == nil {
 		return
 	}
-	q.lanes[p.Lane].Remove(p.place)
+	q.lanes[p.Lane].join(p.prev, p.next)
+	p.prev, p.next = nil, nil
 	delete(q.waiting, d)
-	if len(q.waiting) == 0 {
-		q.waiting = nil // a burst must not keep its memory
+	q.removed++
+	if len(q.waiting) == 0 && q.removed > 1000 { // a burst must not keep its memory
+		q.waiting = nil
+		q.removed = 0
 	}
 }
 
@@ -168,10 +190,10 @@ func (q *Queue) first(lane Lane) *Publish {
 			return p
 		}
 	}
-	if q.lanes[lane].Len() == 0 || q.lent > q.MaxLent && lane != Call {
+	if q.lent > q.MaxLent && lane != Call {
 		return nil
 	}
-	return q.lanes[lane].Front().Value.(*Publish)
+	return q.lanes[lane].first
 }
 
 // newest returns the publish of a lane that takeExtra prefers, or nil.
@@ -179,14 +201,14 @@ func (q *Queue) newest(lane Lane) *Publish {
 	if p := q.first(lane); p == nil || p.lent {
 		return p
 	}
-	return q.lanes[lane].Back().Value.(*Publish)
+	return q.lanes[lane].last
 }
 
 // Lend frees the slot of a publish that is not ready to be sent. A publish
 // keeps its slot if it tests a broken service, or if no other could use it.
 func (q *Queue) Lend(p *Publish) {
 	isExtra := p.Lane != Call && q.Gate.InFlight() > q.Slots
-	if p.place != nil && !q.Gate.Broken() && !isExtra {
+	if slices.Contains(q.sent, p) && !q.Gate.Broken() && !isExtra {
 		q.release(p)
 		p.lent = true
 		q.lent++
@@ -226,12 +248,12 @@ func (q *Queue) uncounted(lane Lane) int {
 		// There are few slots, so the publishes of one account count as one,
 		// and those of the lane Ignored count only for that lane.
 		accounts := make(map[string]bool)
-		for e := q.sent.Front(); e != nil; e = e.Next() {
-			if p := e.Value.(*Publish); p.Lane != Ignored || lane == Ignored {
+		for _, p := range q.sent {
+			if p.Lane != Ignored || lane == Ignored {
 				accounts[p.Account] = true
 			}
 		}
-		return q.sent.Len() - len(accounts)
+		return len(q.sent) - len(accounts)
 	case lane == Retry:
 		return -(q.Slots + 2) / 4
 	case lane == Ignored:
@@ -249,7 +271,7 @@ func (q *Queue) uncounted(lane Lane) int {
 func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	newest := q.newest(Known)
 	// If only the lane Further is full, its replies may just be held back.
-	ignoresSome := q.used[Ignored] > 0 || q.lanes[Ignored].Len() > 0
+	ignoresSome := q.used[Ignored] > 0 || q.lanes[Ignored].first != nil
 	if newest == nil && q.answered && (ignoresSome || q.hasRoomForFurther()) {
 		newest = q.newest(Further)
 	}
@@ -260,8 +282,8 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 		return nil, time.Time{}
 	}
 	since := q.extraAt
-	if e := q.sent.Front(); e != nil && e.Value.(*Publish).began.After(since) {
-		since = e.Value.(*Publish).began
+	if len(q.sent) > 0 && q.sent[0].began.After(since) {
+		since = q.sent[0].began
 	}
 	at := since.Add(patience)
 	if q.slowUntil.After(at) {
@@ -283,7 +305,7 @@ func (q *Queue) take(p *Publish, now time.Time) *Publish {
 		q.Remove(p.Device)
 	}
 	p.began = now
-	p.place = q.sent.PushBack(p)
+	q.sent = append(q.sent, p)
 	q.used[p.Lane]++
 	return p
 }
@@ -303,7 +325,7 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 	if p.lent {
 		q.endLoan(p)
 	}
-	if p.place == nil {
+	if !slices.Contains(q.sent, p) {
 		return false
 	}
 	took := now.Sub(p.began)
@@ -314,7 +336,8 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 	case Answered:
 		q.answered = true
 		q.slowUntil = time.Time{}
-		if took >= patience && p.Lane != Further && !q.hasOlder(p) {
+		hasOlder := p.began.Sub(q.sent[0].began) >= patience
+		if took >= patience && p.Lane != Further && !hasOlder {
 			q.slowUntil = now.Add(took + patience) // the next reply is due by then
 		}
 		q.passOver(p.began.Add(-patience))
@@ -328,22 +351,14 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 	return true
 }
 
-// hasOlder reports whether a publish that began long before p has no reply yet.
-func (q *Queue) hasOlder(p *Publish) bool {
-	return p.began.Sub(q.sent.Front().Value.(*Publish).began) >= patience
-}
-
 // passOver frees the slots of the publishes that began until the given time. It
 // spares those of the lane Ignored, which would otherwise be sent without
 // limit.
 func (q *Queue) passOver(until time.Time) {
-	for e := q.sent.Front(); e != nil; {
-		p := e.Value.(*Publish)
-		if p.began.After(until) {
-			return
-		}
-		e = e.Next()
-		if p.Lane != Ignored {
+	for i := 0; i < len(q.sent) && !q.sent[i].began.After(until); {
+		if p := q.sent[i]; p.Lane == Ignored {
+			i++
+		} else {
 			q.release(p)
 		}
 	}
@@ -357,7 +372,7 @@ func (q *Queue) release(p *Publish) {
 
 // removeSent removes a publish from q.sent.
 func (q *Queue) removeSent(p *Publish) {
-	q.sent.Remove(p.place)
-	p.place = nil
+	i := slices.Index(q.sent, p)
+	q.sent = slices.Delete(q.sent, i, i+1)
 	q.used[p.Lane]--
 }

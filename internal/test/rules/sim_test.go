@@ -171,7 +171,7 @@ func (s *sim) settle(a *simAccount) {
 		}
 		v := s.service(k.Service)
 		device := sendqueue.Device{Account: a.name, Node: k.Node}
-		v.queue.Add(device, probe.Lane(a.Account, k.Service, k.Node, s.now))
+		v.queue.Add(device, probe.Lane(a.Account, k.Service, k.Node, s.now), false)
 		s.pump(v)
 	}
 }
