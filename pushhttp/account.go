@@ -29,7 +29,7 @@ type accountPage struct {
 	Heads    []sentence    `json:"-"`
 	Told     sentence      `json:"-"` // the text below the headlines
 	Axis     *accountAxis  `json:"-"`
-	Groups   []deviceGroup `json:"-"`
+	Cards    []deviceCard  `json:"-"`
 	Columns  []string      `json:"-"` // the devices with a column in the table of messages
 	Messages []messageView `json:"messages,omitempty"`
 	Entries  []entry       `json:"events,omitempty"`
@@ -225,7 +225,7 @@ func (v *accountPage) addDevices(a *accountInfo, name string) {
 		v.Axis = accountAxisOf(v.Now, v.Kept, &v.Filter)
 		strips = a.strips(v)
 	}
-	v.Groups = groups(v.Devices, strips)
+	v.Cards = cards(v.Devices, strips)
 }
 
 // addList adds the messages or the events, and the links below them.
@@ -399,33 +399,19 @@ func accountAxisOf(now, kept time.Time, f *filter) *accountAxis {
 	return a
 }
 
-// deviceGroup is a device, or several that were switched off for the same
-// reason.
-type deviceGroup struct {
+// deviceCard is a device with its strip, which can be nil.
+type deviceCard struct {
 	deviceView
-	Strip  *strip
-	Others []Device
+	Strip *strip
 }
 
-// Count returns the number of devices in the group.
-func (g *deviceGroup) Count() int { return 1 + len(g.Others) }
-
-// groups groups and sorts an account's devices. Devices with trouble come
-// first, and devices that were switched off last.
-func groups(devices []deviceView, strips map[push.Key]*strip) []deviceGroup {
-	devices = slices.Clone(devices)
-	slices.SortStableFunc(devices, func(a, b deviceView) int { return a.rank() - b.rank() })
-	var all []deviceGroup
+// cards sorts an account's devices. Devices with trouble come first, and
+// devices that were switched off last.
+func cards(devices []deviceView, strips map[push.Key]*strip) (all []deviceCard) {
 	for _, d := range devices {
-		mayJoin := len(all) > 0 && (d.Limited || len(devices) > 8)
-		if mayJoin && all[len(all)-1].wentLike(&d) {
-			g := &all[len(all)-1]
-			g.Others = append(g.Others, d.Device)
-			g.Strip = nil
-			continue
-		}
-		all = append(all, deviceGroup{deviceView: d, Strip: strips[d.key()]})
+		all = append(all, deviceCard{d, strips[d.key()]})
 	}
+	slices.SortStableFunc(all, func(a, b deviceCard) int { return a.rank() - b.rank() })
 	return all
 }
 
@@ -433,24 +419,12 @@ func groups(devices []deviceView, strips map[push.Key]*strip) []deviceGroup {
 // first.
 func (d *deviceView) rank() int {
 	switch {
-	case !d.CanWake():
+	case d.hasTrouble():
 		return 0
-	case d.Limited:
-		return 1
-	case !d.WaitsSince.IsZero():
-		return 2
 	case d.Gone():
-		return 5
-	case d.State != deviceOn:
-		return 3
+		return 2
 	}
-	return 4
-}
-
-// wentLike reports whether two devices of one push service were switched off in
-// the same way.
-func (d *deviceView) wentLike(o *deviceView) bool {
-	return d.Gone() && o.Gone() && d.Limited == o.Limited && d.Service == o.Service
+	return 1
 }
 
 // isOn reports whether this server would try to notify the device.

@@ -633,7 +633,7 @@ func TestUnarchivedMessage(t *testing.T) {
 		assert.Contains(t, page, "laptop on its connection")
 		assert.NotContains(t, page, "phone not archived")
 		story := s.says("story?stanza=m2&jid=" + juliet)
-		assert.Contains(t, story, "did not archive the message, so tablet cannot fetch it later")
+		assert.Contains(t, story, "neither archived the message nor kept it for tablet")
 		assert.NotContains(t, story, "archive-added")
 	})
 }

@@ -54,8 +54,7 @@ func (p *Handler) post(w http.ResponseWriter, r *http.Request, operator, kind st
 				"a proxy does not pass on the Host header, set Config.Origin",
 			slog.String("origin", cut(r.Header.Get("Origin"))), slog.String("host", cut(r.Host)))
 		http.Error(w, "Refused: the request seems to come from another website. "+
-			"If you used a button on these pages, ask the server’s operator to read its log. "+
-			"The log says which setting to change.", http.StatusForbidden)
+			"If not, the server’s log says which setting to change.", http.StatusForbidden)
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, 64<<10)
@@ -72,8 +71,7 @@ func (p *Handler) post(w http.ResponseWriter, r *http.Request, operator, kind st
 func (p *Handler) performAction(r *http.Request, operator, kind string) (string, *refusal) {
 	switch {
 	case p.cfg.ReadOnly:
-		return "", &refusal{http.StatusForbidden,
-			"Refused: these pages can only be read. Their settings do not allow changes."}
+		return "", &refusal{http.StatusForbidden, "Refused: these pages can only be read."}
 	case kind != "ping" && kind != "disable" && kind != "revive":
 		return "", &refusal{http.StatusNotFound, noSuchPage}
 	case r.ParseForm() != nil || r.PostForm.Get("service") == "":

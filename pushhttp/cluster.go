@@ -86,12 +86,11 @@ const maxLag = 10_000
 
 // runningNodes says how many nodes are running.
 func runningNodes(st *cluster.Status) string {
-	running := len(st.Nodes)
-	verb := "are"
-	if running == 1 {
-		verb = "is"
+	all := plural(len(st.Nodes)+len(st.Missing), "node")
+	if len(st.Nodes) == 1 {
+		return "1 of " + all + " is running"
 	}
-	return fmt.Sprintf("%d of %d nodes %s running", running, running+len(st.Missing), verb)
+	return fmt.Sprintf("%d of %s are running", len(st.Nodes), all)
 }
 
 // clusterTroubles returns the problems of the cluster, the worst first.

@@ -104,7 +104,7 @@ func (v *barredView) trouble() trouble {
 //
 // Set pushlink.Config.CommandFailed to this method. Calls can overlap.
 func (h *History) CommandFailed(account, service string, cause error) {
-	l := line{kind: isFailedEnable, key: push.Key{Service: cut(service)}}
+	l := line{kind: isFailedEnable, text: "command failed", key: push.Key{Service: cut(service)}}
 	if cause != nil {
 		l.said = words.Cut(cause.Error(), maxDetail)
 	}

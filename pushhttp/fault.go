@@ -139,7 +139,7 @@ func (l *line) failure() failure {
 
 // sentence describes the latest failure at a push service.
 func (f failure) sentence() sentence {
-	if f.error == "" {
+	if f.error == "" { // the failure is older than the history
 		return nil
 	}
 	switch f.fault {

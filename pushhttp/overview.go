@@ -371,7 +371,9 @@ func (p *Handler) allWell(ctx context.Context, v *overviewPage, now *current) (t
 	if _, known := p.cfg.Engine.(waitingEngine); !known {
 		return trouble{Head: phrase("No problem is known"), More: phrase(waitingUnknown)}
 	}
-	nobody := "Nobody is waiting" + p.node()
+	but := func(text, to string) {
+		t.Head.add("Nobody is waiting"+p.node()+", but %v", link{text, to})
+	}
 	off := &now.off
 	failed := p.failedDevices(v.Now)
 	if !off.areMany(len(failed)) {
@@ -388,20 +390,17 @@ func (p *Handler) allWell(ctx context.Context, v *overviewPage, now *current) (t
 		t = enable.enableTrouble()
 		t.More.then("The user is %v.", p.userLink(enable.account.name))
 	case off.areMany(failing):
-		text := plural(failing, "device gets", "devices get") + " errors"
-		t.Head.add(nobody+", but %v", link{text, pageURL("accounts", "only", "trouble")})
+		but(plural(failing, "device gets", "devices get")+" errors", "accounts?only=trouble")
 	case off.areMany(len(off.all)):
-		disabled := plural(len(off.all), "device is", "devices are") + " disabled"
-		t.Head.add(nobody+", but %v", link{disabled, "devices"})
+		but(plural(len(off.all), "device is", "devices are")+" disabled", "devices")
 	case v.Cluster != nil && len(v.Cluster.Wrong()) > 0:
-		t.Head.add(nobody+", but %v", link{"some partitions have problems", "#cluster"})
+		but("some partitions have problems", "#cluster")
 	case len(v.Hooks) > 0:
-		t.Head.add(nobody+", but %v", link{"the server’s program has had problems", "#hooks"})
+		but("the server’s program has had problems", "#hooks")
 	case len(v.Misuses) > 0:
-		t.Head.add(nobody+", but %v", link{"the server’s program makes mistakes", "#misuses"})
+		but("the server’s program makes mistakes", "#misuses")
 	case len(v.Barred) > 0:
-		t.Head.add(nobody+", but some apps use %v",
-			link{"push services that are not allowed", "#barred"})
+		but("some apps use push services that are not allowed", "#barred")
 	case p.cfg.History == nil:
 		t.Head.add("All is well: nobody is waiting" + p.node())
 	default:
@@ -519,11 +518,8 @@ func (d *databaseView) trouble() (t trouble) {
 			"Until this is repaired, apps cannot switch notifications on.")
 		return t
 	case databaseSlow:
-		t.Head.add("*The database is slow*")
+		t.Head.add("*The database has been slow*%v", sinceText(d.Since))
 		t.More.add("An answer takes " + span(d.Takes) + " on average.")
-		if !d.Since.IsZero() {
-			t.Head = phrase("*The database has been slow* since %v", d.Since)
-		}
 	default:
 		t.Head.add("*The database does not answer*")
 		t.More.add("The server’s log shows the errors.")
@@ -721,10 +717,8 @@ func (l *line) problem() (what, why string) {
 		return "device switched off", "the user has too many devices"
 	case l.refusesEnable():
 		return "request for notifications refused", "the push service is not allowed"
-	case l.kind == isFailedEnable && l.key.Service == "":
-		return "request for notifications failed", "it could not be stored"
 	case l.kind == isFailedEnable:
-		return "request for notifications failed", "the app’s command failed"
+		return "request for notifications failed", cmp.Or(l.text, "it could not be stored")
 	case l.kind == isDrop && l.reason == push.ReasonTooOld:
 		return "notification dropped", "it had to wait for too long"
 	}

@@ -106,8 +106,7 @@ func clockNote(skew time.Duration) string {
 	}
 	return "This machine’s clock was set " + direction + " by " + skew.Abs().String() +
 		" after the server was started, or the machine was suspended. " +
-		"These pages still show the times of the old clock. " +
-		"When you look up a time, use the new clock. A restart of the server corrects the times."
+		"Until a restart, these pages show the old clock. To look up a time, use the new one."
 }
 
 // wantsJSON reports whether a request prefers JSON to HTML.

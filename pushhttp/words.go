@@ -52,8 +52,7 @@ var (
 		mark: MarkTold,
 		text: "This server had already decided to notify {device} of this message. " +
 			"The history does not show when. It may have been before a restart.",
-		next: "If that notification was still pending after a restart, " +
-			"the user’s page has a row of earlier messages with its result.",
+		next: "Look for a row of earlier messages on the user’s page.",
 	}
 	readHereWord = word{
 		mark: MarkFetched,
@@ -312,9 +311,8 @@ var reasonWords = map[push.Reason]word{
 	},
 	push.ReasonNotArchived: {
 		mark: MarkMuted,
-		text: "This server did not archive the message, so {device} cannot fetch it later. " +
-			"The device had no connection for which this server kept the message. " +
-			"So it gets no notification.",
+		text: "This server neither archived the message nor kept it for {device}. " +
+			"The device cannot fetch it later, so it gets no notification.",
 		next: "Switch the archive on for this user. Without it, a device that is " +
 			"logged out misses the messages that another device receives.",
 	},

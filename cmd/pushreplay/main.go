@@ -59,12 +59,18 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		return 2
 	}
 	o.reportUnused(fs, stderr)
-	src, name, err := openAll(fs.Args(), stdin)
+	names := fs.Args()
+	if len(names) == 0 {
+		names = []string{"-"}
+	}
+	src, files, err := openAll(names, stdin)
+	for _, f := range files {
+		defer f.Close()
+	}
 	if err != nil {
 		warnf(stderr, "%v", err)
 		return 2
 	}
-	defer src.Close()
 	status := 0
 	switch {
 	case o.serve != "":
@@ -77,7 +83,7 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		status, err = replay(src, stdout, stderr, o)
 	}
 	if err != nil {
-		warnf(stderr, "%s: %v", printable(name), err)
+		warnf(stderr, "%s: %v", printable(strings.Join(names, " ")), err)
 		return 2
 	}
 	return status
@@ -88,54 +94,35 @@ func warnf(stderr io.Writer, format string, args ...any) {
 	fmt.Fprintf(stderr, "pushreplay: "+format+"\n", args...)
 }
 
-// input reads several files as one trace.
-type input struct {
-	io.Reader
-	files []*os.File
-}
-
-func (src *input) Close() {
-	for _, f := range src.files {
-		f.Close()
+// openAll reads files as one trace, in the order of the times of their first
+// lines. The caller closes the files, even after an error.
+func openAll(names []string, stdin io.Reader) (src io.Reader, files []*os.File, err error) {
+	if slices.Equal(names, []string{"-"}) {
+		return stdin, nil, nil
 	}
-}
-
-// openAll opens the files and sorts them by the times of their first lines.
-func openAll(names []string, stdin io.Reader) (src *input, name string, err error) {
-	if len(names) == 0 || len(names) == 1 && names[0] == "-" {
-		return &input{Reader: stdin}, "-", nil
-	}
-	src = &input{}
-	first := make(map[*os.File]int64)
+	var parts []io.Reader
+	first := make(map[io.Reader]int64)
 	for _, n := range names {
 		f, err := os.Open(n)
-		if err != nil {
-			src.Close()
-			if strings.HasPrefix(n, "-") {
-				err = fmt.Errorf("%w; write flags before the names of files", err)
-			}
-			return nil, "", err
+		if err != nil && strings.HasPrefix(n, "-") {
+			err = fmt.Errorf("%w; write flags before the names of files", err)
 		}
-		src.files = append(src.files, f)
+		if err != nil {
+			return nil, files, err
+		}
+		files = append(files, f)
+		parts = append(parts, f)
 		if len(names) > 1 {
 			first[f] = trace.FirstTime(f)
 			if _, err := f.Seek(0, io.SeekStart); err != nil {
-				src.Close()
-				return nil, "", fmt.Errorf(
-					"%s: several files have to be files, not pipes: %w", printable(n), err,
-				)
+				return nil, files, fmt.Errorf("only a single trace can be a pipe: %w", err)
 			}
 		}
 	}
-	slices.SortStableFunc(src.files, func(a, b *os.File) int {
+	slices.SortStableFunc(parts, func(a, b io.Reader) int {
 		return cmp.Compare(first[a], first[b])
 	})
-	rs := make([]io.Reader, len(src.files))
-	for i, f := range src.files {
-		rs[i] = f
-	}
-	src.Reader = trace.Join(rs...)
-	return src, strings.Join(names, " "), nil
+	return trace.Join(parts...), files, nil
 }
 
 // replay prints the events of a trace with their results. The status is 1 if

@@ -322,9 +322,9 @@ func TestUnknownPolicyField(t *testing.T) {
 // server.
 func TestServe(t *testing.T) {
 	fs := files(t, recorded(t, true))
-	in, _, err := openAll(fs, nil)
+	in, opened, err := openAll(fs, nil)
 	require.NoError(t, err)
-	defer in.Close()
+	defer opened[0].Close()
 	var stderr bytes.Buffer
 	w, err := readAll(in, nil, &stderr)
 	require.NoError(t, err)

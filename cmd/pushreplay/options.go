@@ -132,8 +132,7 @@ func (o *options) filters() bool {
 // moment is a time given by a flag. The user can write it as a time of the
 // trace, a time of day, or a duration after the first line.
 type moment struct {
-	isSet       bool   // the flag was used
-	text        string // value of the flag
+	isSet       bool // the flag was used
 	ms          int64
 	relative    bool          // ms is a duration after the first line
 	timeOfDay   time.Duration // time since midnight, if isTimeOfDay is set
@@ -141,7 +140,7 @@ type moment struct {
 }
 
 func (m *moment) set(s string) error {
-	*m = moment{isSet: true, text: s}
+	*m = moment{isSet: true}
 	var err error
 	if m.ms, err = strconv.ParseInt(s, 10, 64); err == nil {
 		return nil

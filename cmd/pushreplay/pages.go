@@ -230,10 +230,10 @@ func printHeading(w io.Writer, at time.Time, kind, account, from string) {
 
 // lookupPage contains the fields of all pages to which a look-up can lead.
 type lookupPage struct {
-	Error, Summary, JID, Title string
-	NotKept                    string `json:"not_kept"`
-	Near                       []struct{ Text string }
-	Messages                   []struct {
+	Error, Summary, JID string
+	NotKept             string `json:"not_kept"`
+	Near                []struct{ Text string }
+	Messages            []struct {
 		At         time.Time
 		Kind, From string
 		Devices    []struct{ Name, Mark, Text string }

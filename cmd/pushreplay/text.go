@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -114,7 +115,6 @@ func (v *textView) describeEvent(e push.Event) string {
 		if e.Client != "" {
 			who += " client " + printable(e.Client)
 		}
-		return who
 	case push.SessionRestored:
 		if e.IsBound {
 			who += " " + key(e.Bound.Service, e.Bound.Node)
@@ -122,7 +122,6 @@ func (v *textView) describeEvent(e push.Event) string {
 		if e.Hibernated {
 			who += " hibernated"
 		}
-		return who
 	case push.PushEnable:
 		return who + " " + key(e.Service, e.Node)
 	case push.PushDisable:
@@ -291,21 +290,15 @@ func detail(s string) string {
 
 // numbers returns the first numbers of a list of events.
 func numbers(events []uint64) string {
-	if len(events) == 0 {
-		return "no event"
-	}
-	var b strings.Builder
+	var list []string
 	for i, n := range events {
 		if i == 5 {
-			fmt.Fprintf(&b, " and %d more", len(events)-i)
+			list = append(list, fmt.Sprintf("and %d more", len(events)-i))
 			break
 		}
-		if i > 0 {
-			b.WriteByte(' ')
-		}
-		b.WriteString("#" + strconv.FormatUint(n, 10))
+		list = append(list, fmt.Sprint("#", n))
 	}
-	return b.String()
+	return cmp.Or(strings.Join(list, " "), "no event")
 }
 
 // are returns the beginning of a sentence, such as "2 lines are".

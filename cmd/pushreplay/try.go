@@ -86,11 +86,10 @@ type policyResult struct {
 	delays []time.Duration
 	// verdicts contains the verdict for each event and device.
 	verdicts map[verdictKey]push.Verdict
-	// eventTimes contains the time of each event, by its number.
-	eventTimes map[uint64]time.Time
 }
 
 type verdictKey struct {
+	at      int64 // Unix time in milliseconds
 	event   uint64
 	account string
 	key     push.Key
@@ -98,10 +97,9 @@ type verdictKey struct {
 
 func newPolicyResult(user string, change func(*push.Policy)) *policyResult {
 	t := &policyResult{
-		Replay:     trace.NewReplay(func(*trace.Line) {}),
-		user:       user,
-		verdicts:   make(map[verdictKey]push.Verdict),
-		eventTimes: make(map[uint64]time.Time),
+		Replay:   trace.NewReplay(func(*trace.Line) {}),
+		user:     user,
+		verdicts: make(map[verdictKey]push.Verdict),
 	}
 	t.Try(change)
 	t.Observe(&push.Observer{Decided: t.decided, Sent: t.sent})
@@ -115,8 +113,7 @@ func (t *policyResult) decided(number uint64, at time.Time, _ push.Event, d *pus
 	}
 	for _, v := range d.Verdicts {
 		v.Stanzas = nil
-		t.verdicts[verdictKey{number, d.Account, v.Key}] = v
-		t.eventTimes[number] = at
+		t.verdicts[verdictKey{at.UnixMilli(), number, d.Account, v.Key}] = v
 	}
 }
 
@@ -202,13 +199,8 @@ func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.L
 			"notifications\nare sent at other times, and one can stand for several events.")
 		return
 	}
-	times := before.eventTimes
 	slices.SortFunc(changed, func(a, b verdictKey) int {
-		return cmp.Or(
-			times[a.event].Compare(times[b.event]),
-			cmp.Compare(a.event, b.event),
-			a.key.Compare(b.key),
-		)
+		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.event, b.event), a.key.Compare(b.key))
 	})
 	fmt.Fprintf(w, "\n%s decided otherwise\n", are(len(changed), "notification"))
 	for _, k := range changed[:min(len(changed), maxListed)] {
@@ -223,7 +215,7 @@ func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.L
 			result = "now notified"
 		}
 		fmt.Fprintf(w, "  %s  %s  %s %s: %s%s\n",
-			times[k.event].In(zone).Format(time.DateTime), printable(k.account),
+			time.UnixMilli(k.at).In(zone).Format(time.DateTime), printable(k.account),
 			key(k.key.Service, k.key.Node), result, v.Reason.Sentence(), detail(v.Detail))
 	}
 	if more := len(changed) - maxListed; more > 0 {

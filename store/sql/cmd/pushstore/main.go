@@ -201,15 +201,11 @@ func (c *cli) printf(format string, args ...any) {
 }
 
 func (c *cli) printExporter(server string) error {
-	var err error
-	switch server {
-	case "prosody":
-		_, err = io.WriteString(c.stdout, prosodyExporter)
-	case "ejabberd":
-		_, err = io.WriteString(c.stdout, ejabberdExporter)
-	default:
-		err = c.usage("exporter needs prosody or ejabberd")
+	program := map[string]string{"prosody": prosodyExporter, "ejabberd": ejabberdExporter}[server]
+	if program == "" {
+		return c.usage("exporter needs prosody or ejabberd")
 	}
+	_, err := io.WriteString(c.stdout, program)
 	return err
 }
 

@@ -75,8 +75,8 @@ func (c *cli) refuseArguments(command string, args []string) error {
 }
 
 // parseFlags parses the arguments of a command that accepts only flags. It
-// refuses an empty value, which would select more registrations than the user
-// meant.
+// refuses an empty value and a negative duration, which would select more
+// registrations than the user meant.
 func (c *cli) parseFlags(flags *flag.FlagSet, args []string) error {
 	if err := flags.Parse(args); err != nil {
 		return errUsage
@@ -86,8 +86,9 @@ func (c *cli) parseFlags(flags *flag.FlagSet, args []string) error {
 	}
 	var err error
 	flags.Visit(func(f *flag.Flag) {
-		if f.Value.String() == "" {
-			err = c.refuse("-" + f.Name + " is empty")
+		text := f.Value.String()
+		if d, _ := time.ParseDuration(text); text == "" || d < 0 {
+			err = c.refuse("-" + f.Name + " must not be empty or negative")
 		}
 	})
 	return err
@@ -152,9 +153,6 @@ func (c *cli) parseFilter(flags *flag.FlagSet, args []string) (sqlstore.Filter, 
 		"only registrations without an enable or a successful publish for this `time`")
 	if err := c.parseFlags(flags, args); err != nil {
 		return f, err
-	}
-	if older < 0 { // purge would ignore a negative value and delete more
-		return f, c.refuse("-older is negative; write 30d for older than 30 days")
 	}
 	if older > 0 {
 		f.Before = time.Now().Add(-older)
@@ -222,9 +220,6 @@ func (c *cli) reviveTask(args []string) (task, error) {
 	}
 	if r.Service == "" {
 		return task{}, c.refuse("revive needs -service")
-	}
-	if since < 0 {
-		return task{}, c.refuse("-since is negative; write 24h for the last day")
 	}
 	// Accept the form auth/forbidden, which the inspector shows.
 	if _, condition, ok := strings.Cut(r.Cause, "/"); ok {
