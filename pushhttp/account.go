@@ -185,9 +185,8 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 	}
 	a := p.info(r, name, v.Now)
 	if a.isUnknown() {
-		what := "Nothing is known" + v.Node + " about " + visible(asked) + ". " +
-			"Such a user has no device, no connection and no recent messages here. " +
-			"Check the spelling."
+		what := "Nothing is known" + v.Node + " about " + visible(asked) +
+			": no device, connection or recent message. Check the spelling."
 		p.notFound(w, r, operator, what, p.similarNames(name)...)
 		return
 	}
@@ -617,7 +616,7 @@ func (a *accountInfo) describe(v *accountPage, intro string, m *message) {
 		}
 	}
 	sortByWeight(answers, a.now)
-	answers, more := first(answers, 3)
+	answers, _ = first(answers, 3)
 	next := ""
 	for _, answer := range answers {
 		v.Told.then("%v", answer.Text)
@@ -626,9 +625,6 @@ func (a *accountInfo) describe(v *accountPage, intro string, m *message) {
 			next = answer.Next
 			v.Told.then(next)
 		}
-	}
-	if more > 0 {
-		v.Told.then("The list of messages shows the results for the other devices.")
 	}
 }
 

@@ -41,8 +41,7 @@ type refusal struct {
 }
 
 // badForm is the refusal of a form that these pages cannot have made.
-var badForm = &refusal{http.StatusBadRequest, "This request does not come from a button on " +
-	"these pages. Load the page again, and try once more."}
+var badForm = &refusal{http.StatusBadRequest, "This form is invalid. Load the page again."}
 
 const devicesUnread = "This server could not read the user’s devices. Try again later."
 

@@ -125,8 +125,7 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 	sum := st.Sum()
 	if sum.Stuck > 0 {
 		add(phrase("*This node cannot read "+plural(sum.Stuck, "partition")+"*"),
-			"The node must not skip data that it cannot read, "+
-				"so it does not handle these partitions. The list below shows the errors.")
+			"So it does not handle them. The list below shows the errors.")
 	}
 	for _, fault := range st.Edited {
 		add(phrase("*Somebody has changed the streams in NATS*"), fault)

@@ -148,7 +148,7 @@ func (f failure) sentence() sentence {
 			"If this server had an error of its own, its log shows it.",
 			inBrackets(conditionOf(f.error)), quote(f.said))
 	case faultStray:
-		return phrase("The last reply came from another address, so this server ignored it. "+
+		return phrase("The last reply came from another address, and was ignored. "+
 			"Tell the service’s operator.%v", quote(f.said))
 	case faultUnreached:
 		return phrase("This server could not reach the service%v.%v",

@@ -176,8 +176,8 @@ func TestUsedServiceIsNotUnused(t *testing.T) {
 	now := time.Now()
 	n := &push.Notification{Account: juliet, Key: phone}
 	for failure, want := range map[push.Failure]string{
-		0:                  "does not always answer",
-		push.ErrNotReached: "is not always reached",
+		0:                  "sometimes does not answer",
+		push.ErrNotReached: "sometimes is not reached",
 		push.ErrUnsendable: "gets nothing from this server",
 	} {
 		s := sums{services: make(map[string]*service)}

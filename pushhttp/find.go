@@ -50,11 +50,9 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 	}
 	advice := "Check the spelling."
 	if strings.Contains(what, " ") {
-		advice = "To look up a user at a certain time, write the address and the time like this: " +
-			"juliet@example.com 14:02, or juliet@example.com 2026-01-31 14:02."
+		advice = "Write a time like this: juliet@example.com 14:02, or 2026-01-31 14:02."
 	}
-	text := "Nothing is known" + p.node() + " about “" + visible(words.Abbreviate(what, 200)) + "”. " +
-		"There is no user, message, connection, device or push service with this name. " + advice
+	text := "Nothing is known" + p.node() + " about “" + visible(words.Abbreviate(what, 200)) + "”. " + advice
 	p.notFound(w, r, operator, text, p.similarNames(what)...)
 }
 

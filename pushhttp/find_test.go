@@ -237,7 +237,7 @@ func TestLookUpSpellings(t *testing.T) {
 			assert.Equal(t, want, s.get(pageURL("find", "q", what)).Header().Get("Location"), what)
 		}
 		assert.Contains(t, s.says("find?q=juliet+at+14h02"),
-			"write the address and the time like this")
+			"Write a time like this")
 		assert.Contains(t, s.says("find?q="+appServer[:6]), "Similar names"+appServer)
 	})
 }

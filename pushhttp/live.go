@@ -25,8 +25,7 @@ type (
 	}
 )
 
-const waitingUnknown = "These pages cannot show who is waiting, " +
-	"because the server does not provide this information."
+const waitingUnknown = "This server does not tell these pages who is waiting."
 
 // current is the state of the server at one time.
 type current struct {

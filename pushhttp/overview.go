@@ -514,15 +514,15 @@ func (d *databaseView) trouble() (t trouble) {
 	switch d.State {
 	case databaseLocked:
 		t.Head.add("*The last change of the database has failed* at %v", d.Since)
-		t.More.add("The database may be locked or full. The server’s log shows the errors. " +
-			"Until this is repaired, apps cannot switch notifications on.")
+		t.More.add("It may be locked or full, so apps cannot switch notifications on. " +
+			checkDatabase)
 		return t
 	case databaseSlow:
 		t.Head.add("*The database has been slow*%v", sinceText(d.Since))
 		t.More.add("An answer takes " + span(d.Takes) + " on average.")
 	default:
 		t.Head.add("*The database does not answer*")
-		t.More.add("The server’s log shows the errors.")
+		t.More.add(checkDatabase)
 		if !d.Since.IsZero() {
 			t.Head = phrase("*The database has not answered* since %v", d.Since)
 		}

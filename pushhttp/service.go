@@ -134,7 +134,7 @@ var serviceWords = map[string]struct {
 }{
 	serviceAnswers:   {mood: "good", now: "answers"},
 	serviceBusy:      {mood: "wait", now: "is busy"},
-	serviceErrors:    {mood: "wait"}, // see errorWords
+	serviceErrors:    {mood: "wait", now: "answers with errors"},
 	serviceNoSuccess: {mood: "wait", now: "has answered only with errors lately"},
 	serviceUnsent:    {mood: "wait", now: "gets nothing from this server"},
 	serviceUnused:    {now: "has not been used lately"},
@@ -168,15 +168,6 @@ var serviceWords = map[string]struct {
 		since: "has been unable to connect back",
 		drawn: "silent",
 	},
-}
-
-// errorWords describes a service at which only some notifications fail.
-var errorWords = map[fault]string{
-	faultRefused:   "answers with errors",
-	faultSilent:    "does not always answer",
-	faultStray:     "sometimes replies from another address",
-	faultUnreached: "is not always reached",
-	faultNoWayBack: "cannot always connect back",
 }
 
 // serviceView describes a push service. Its numbers are of the last 15 to 20
@@ -218,7 +209,7 @@ func serviceOf(
 	sum := s.sumOfLast(now, recentPeriods)
 	v := serviceView{
 		Service:  st.Service,
-		Link:     serviceURL(st.Service),
+		Link:     serviceLink(st.Service).To,
 		InFlight: st.InFlight,
 		Waiting:  len(waiting),
 		Accepted: sum.accepted,
@@ -315,11 +306,8 @@ func (s *service) failsOften(sum *period) bool {
 	return failed >= many && failed*5 >= sum.accepted+failed
 }
 
-// serviceURL returns the address of the page about a push service.
-func serviceURL(name string) string { return pageURL("service", "name", name) }
-
 // serviceLink returns a link to the page about a push service.
-func serviceLink(name string) link { return link{Text: name, To: serviceURL(name)} }
+func serviceLink(name string) link { return link{name, pageURL("service", "name", name)} }
 
 // findService returns the push service with the given name, or nil.
 func findService(all []serviceView, name string) *serviceView {
@@ -408,8 +396,8 @@ func (v *serviceView) headline() sentence {
 // in a sentence.
 func (v *serviceView) state() sentence {
 	p := piece{Text: serviceWords[v.State].now}
-	if v.State == serviceErrors {
-		p.Text = errorWords[v.failure.fault]
+	if v.State == serviceErrors && v.failure.fault != faultRefused {
+		p.Text = "sometimes " + serviceWords[cmp.Or(downStates[v.failure.fault], serviceUnsent)].now
 	}
 	switch v.Mood {
 	case "bad":

@@ -111,7 +111,7 @@ const (
 	inChat  = "The user can change this in the settings of the chat."
 
 	checkDatabase = "Check the server’s log and its database."
-	seeService    = "The page of the push service says what to do."
+	seeService    = "See the push service’s page."
 
 	allowService = "If you trust that push service, add it to the setting AllowedServices."
 
@@ -129,9 +129,8 @@ var reasonWords = map[push.Reason]word{
 	// A verdict has only one reason, even if its event has several stanzas.
 	push.ReasonNone: {
 		mark: MarkMuted,
-		text: "This server sent {device} no notification for this message. " +
-			"It decided about several messages at once, and recorded only the reason for " +
-			"another one.",
+		text: "This server sent {device} no notification. It decided about several " +
+			"messages at once, and recorded only another one’s reason.",
 	},
 
 	// The reasons to notify have the mark MarkWaiting.
@@ -236,8 +235,8 @@ var reasonWords = map[push.Reason]word{
 	},
 	push.ReasonPlain: {
 		mark: MarkMuted,
-		text: "This is a background message, such as a typing notice or a receipt. " +
-			"This server sends no notifications for background messages.",
+		text: "This server sends no notifications for background messages, " +
+			"such as typing notices and receipts.",
 	},
 	push.ReasonCanWait: {
 		mark: MarkMuted,
@@ -280,8 +279,7 @@ var reasonWords = map[push.Reason]word{
 	},
 	push.ReasonUnknownSession: {
 		mark: MarkUndecided,
-		text: "This was about a connection that this server does not know. " +
-			"The connection had ended, or it began before the server was started.",
+		text: "This was about a connection that had ended, or that this server never knew.",
 	},
 	push.ReasonStore: {
 		mark: MarkUndecided,
@@ -301,8 +299,7 @@ var reasonWords = map[push.Reason]word{
 	},
 	push.ReasonHistory: {
 		mark: MarkMuted,
-		text: "This is an old message that was sent again, for example as part of a room’s " +
-			"history. So no device gets a notification.",
+		text: "This is an old message, such as a room’s history, so it notifies nobody.",
 	},
 	push.ReasonNoStore: {
 		mark: MarkMuted,

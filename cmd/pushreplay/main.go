@@ -133,7 +133,9 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 
 	var view view
 	if o.format == "json" {
-		view = newJSONView(out)
+		enc := json.NewEncoder(out)
+		enc.SetEscapeHTML(false)
+		view = jsonView{enc}
 	} else {
 		view = newTextView(out, wantColor(o.color, stdout), &o)
 	}
@@ -238,12 +240,6 @@ type view interface {
 }
 
 type jsonView struct{ enc *json.Encoder }
-
-func newJSONView(w io.Writer) jsonView {
-	enc := json.NewEncoder(w)
-	enc.SetEscapeHTML(false)
-	return jsonView{enc}
-}
 
 func (v jsonView) record(*trace.Record) {}
 func (v jsonView) line(l *trace.Line)   { _ = v.enc.Encode(l) }

@@ -112,10 +112,10 @@ func (v *textView) end(missing, differences int) {
 		publishes, c.off,
 		s.publishes["urgent"], s.publishes["important"], s.publishes["plain"],
 		words.Plural(s.retries, "time"))
-	table(w, c.green, c.off, "✓ notified, by reason", s.notifiedBy)
-	table(w, c.red, c.off, "✗ not notified, by reason", s.skippedBy)
-	table(w, c.yellow, c.off, "⌫ dropped, by reason", s.drops)
-	table(w, c.red, c.off, "← replies that were no success", s.failures)
+	table(w, c.paint(c.green, "✓ notified, by reason"), s.notifiedBy)
+	table(w, c.paint(c.red, "✗ not notified, by reason"), s.skippedBy)
+	table(w, c.paint(c.yellow, "⌫ dropped, by reason"), s.drops)
+	table(w, c.paint(c.red, "← replies that were no success"), s.failures)
 	switch {
 	case differences > 0:
 		fmt.Fprintf(w, "\n  %s≠ %s from what was recorded%s\n", c.red,
@@ -136,27 +136,25 @@ func (v *textView) compare() {
 	if len(s.observed) == 0 {
 		return
 	}
-	var all, same, twice, missing int
+	var all, same int
 	for d, n := range s.observed {
 		all += n
-		twice += n - 1
 		if s.notified[d] {
 			same++
-		} else {
-			missing++
 		}
 	}
 	fmt.Fprintf(v.w, "\n  The recorded server pushed %d times: "+
 		"for %d stanzas that are notified here too, %d times for one it had pushed already,\n"+
-		"  and for %d that are not notified here.\n", all, same, twice, missing)
+		"  and for %d that are not notified here.\n",
+		all, same, all-len(s.observed), len(s.observed)-same)
 }
 
 // table prints counts under a title, the highest first.
-func table(w io.Writer, color, off, title string, counts map[string]int) {
+func table(w io.Writer, title string, counts map[string]int) {
 	if len(counts) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "\n  %s%s%s\n", color, title, off)
+	fmt.Fprintf(w, "\n  %s\n", title)
 	keys := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
 		return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b))
 	})

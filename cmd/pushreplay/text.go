@@ -47,11 +47,8 @@ func (c palette) paint(color, text string) string { return color + text + c.off 
 
 // wantColor reports whether to use colours, by the flag -color and the output.
 func wantColor(when string, w io.Writer) bool {
-	switch when {
-	case "always":
-		return true
-	case "never":
-		return false
+	if when == "always" || when == "never" {
+		return when == "always"
 	}
 	return textfile.IsTerminal(w) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"
 }
@@ -184,13 +181,7 @@ func (v *textView) stanzas(sts []push.Stanza) string {
 }
 
 func (v *textView) classColor(class string) string {
-	switch class {
-	case "urgent":
-		return v.c.red
-	case "important":
-		return v.c.yellow
-	}
-	return v.c.dim
+	return cmp.Or(map[string]string{"urgent": v.c.red, "important": v.c.yellow}[class], v.c.dim)
 }
 
 func (v *textView) line(l *trace.Line) {

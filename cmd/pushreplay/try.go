@@ -173,12 +173,10 @@ func printTotals(w io.Writer, before, after *policyResult) {
 	row := func(name string, was, is any) {
 		fmt.Fprintf(w, "  %-34s %10v  instead of %v\n", name, is, was)
 	}
-	count := func(name string, class push.Class) {
-		row(name, before.sentByClass[class], after.sentByClass[class])
-	}
-	count("notifications of messages", push.ClassImportant)
-	count("notifications of calls", push.ClassUrgent)
-	count("silent wake-ups", push.ClassPlain)
+	was, is := before.sentByClass, after.sentByClass
+	row("notifications of messages", was[push.ClassImportant], is[push.ClassImportant])
+	row("notifications of calls", was[push.ClassUrgent], is[push.ClassUrgent])
+	row("silent wake-ups", was[push.ClassPlain], is[push.ClassPlain])
 	row("half of the messages within", before.delayQuantile(.5), after.delayQuantile(.5))
 	row("99 % of the messages within", before.delayQuantile(.99), after.delayQuantile(.99))
 }

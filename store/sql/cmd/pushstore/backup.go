@@ -90,8 +90,7 @@ func (c *cli) backup(ctx context.Context, s *sqlstore.Store, file string) error 
 func (c *cli) findBackup(ctx context.Context, file string) (n int, exists bool, err error) {
 	// A backup has no log. SQLite would also apply the log to the new file.
 	if log, err := os.Stat(file + "-wal"); err == nil && log.Size() > 0 {
-		return 0, false, fmt.Errorf("%s-wal shows that %[1]s is a database, and not a backup; "+
-			"nothing was changed", file)
+		return 0, false, fmt.Errorf("%s is not a backup: %[1]s-wal shows that it is in use", file)
 	}
 	info, err := os.Stat(file)
 	switch {

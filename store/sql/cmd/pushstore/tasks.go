@@ -183,12 +183,9 @@ func (c *cli) deleteTask(args []string) (task, error) {
 	if len(args) == 3 && args[2] == "" {
 		return task{}, c.refuse("NODE is empty; leave it out to delete all devices at the service")
 	}
-	account, err := parseJID(args[0])
-	if err != nil {
-		return task{}, c.usage(err.Error())
-	}
-	service, err := parseJID(args[1])
-	if err != nil {
+	account, accountErr := parseJID(args[0])
+	service, serviceErr := parseJID(args[1])
+	if err := errors.Join(accountErr, serviceErr); err != nil {
 		return task{}, c.usage(err.Error())
 	}
 	key := push.Key{Service: service.String()}
