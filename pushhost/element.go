@@ -346,7 +346,12 @@ func AddStanzaID(message []byte, account, id string) []byte {
 		body.Truncate(body.Len() - len("/>"))
 		body.WriteByte('>')
 	}
-	writeStanzaID(body, account, id)
+	if id != "" {
+		body.WriteString(`<stanza-id xmlns="` + nsStanzaID + `"`)
+		writeAttr(body, "by", account)
+		writeAttr(body, "id", id)
+		body.WriteString("/>")
+	}
 	body.Write(endTag)
 	return body.Bytes()
 }
@@ -356,6 +361,16 @@ func AddStanzaID(message []byte, account, id string) []byte {
 // the message is not one well-formed element.
 func writeWithoutStanzaIDs(body *bytes.Buffer, message []byte,
 	account string) (endTag []byte, ok bool) {
+	// Most messages have no ID yet, and need not go through the slow decoder.
+	// The others must, because their IDs have to be removed even if a Reader
+	// refuses the message.
+	end := bytes.LastIndex(message, []byte("</"))
+	if end >= 0 && !bytes.Contains(message, []byte("stanza-id")) {
+		if r := stanzaxml.Parse(message); r.Open() && r.Close() == nil {
+			body.Write(message[:end])
+			return bytes.TrimSpace(message[end:]), true
+		}
+	}
 	d := xml.NewDecoder(bytes.NewReader(message))
 	var copied int64 // the offset up to which body has the message
 	for depth := 0; depth <= push.MaxStanzaDepth; {
@@ -403,13 +418,4 @@ func isStanzaIDBy(start xml.StartElement, account string) bool {
 func endTagOf(data []byte) []byte {
 	_, name, _ := strings.Cut(string(data), "<")
 	return []byte("</" + name[:strings.IndexAny(name, " \t\r\n/")] + ">")
-}
-
-func writeStanzaID(w *bytes.Buffer, account, id string) {
-	if id != "" {
-		w.WriteString(`<stanza-id xmlns="` + nsStanzaID + `"`)
-		writeAttr(w, "by", account)
-		writeAttr(w, "id", id)
-		w.WriteString("/>")
-	}
 }

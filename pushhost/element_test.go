@@ -34,6 +34,7 @@ func TestAddStanzaID(t *testing.T) {
 		{`<message>` + id + `a` + id + `</message>`, `<message>a` + id + `</message>`},
 		{`<m xmlns:s="urn:xmpp:sid:0"><s:stanza-id by="JULIET@example.com"/></m>`,
 			`<m xmlns:s="urn:xmpp:sid:0">` + id + `</m>`},
+		{`<message u:a="">` + id + `a</message>`, `<message u:a="">a` + id + `</message>`},
 		{`<message>`, `<message>`},
 		{`<message/><message/>`, `<message/><message/>`},
 		{``, ``},
