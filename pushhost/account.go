@@ -148,8 +148,11 @@ func (a *accountState) tick() {
 	now := a.host.now()
 	for _, s := range a.sessions {
 		s.checkQueue(now)
-		s.checkMissed(now)
-		s.expireReceived(now)
+		if s.extras != nil {
+			s.checkMissed(now)
+			s.expireReceived(now)
+			s.freeExtras()
+		}
 	}
 	if a.isDue(a.sweepAt, now) {
 		a.sweep(now)

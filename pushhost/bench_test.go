@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"reflect"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -85,18 +88,6 @@ func BenchmarkDelivery(b *testing.B) {
 	}
 }
 
-// BenchmarkUnregistered measures a message for an account without
-// registrations. The texts alternate, because the Host keeps the last one.
-func BenchmarkUnregistered(b *testing.B) {
-	host, _ := connected(b)
-	ids, messages := archived(2)
-	elements := []pushhost.Element{messages[0], messages[1]}
-	b.ReportAllocs()
-	for i := 0; b.Loop(); i++ {
-		host.Message("nurse@example.com", ids[i%2], elements[i%2])
-	}
-}
-
 func TestMessageAllocations(t *testing.T) {
 	host, _ := connected(t)
 	ids, messages := archived(1001)
@@ -112,4 +103,17 @@ func TestToClientAllocatesOnce(t *testing.T) {
 	require.LessOrEqual(t, testing.AllocsPerRun(5000, func() {
 		s.ToClient(pushhost.XML(benchMessage))
 	}), 1.0)
+}
+
+func TestSleepingSessionIsSmall(t *testing.T) {
+	require.LessOrEqual(t, int(reflect.TypeFor[pushhost.Session]().Size()), 144)
+	synctest.Test(t, func(t *testing.T) {
+		host, s := connected(t)
+		s.Disconnected()
+		require.False(t, s.HasExtras())
+		host.Message("juliet@example.com", "a1", pushhost.XML(benchMessage))
+		s.ToClient(pushhost.XML(benchMessage))
+		time.Sleep(time.Minute)
+		require.False(t, s.HasExtras())
+	})
 }

@@ -18,8 +18,8 @@ func (h *Host) Sizes() map[string]int {
 		sizes["rooms"] += len(a.rooms)
 		for _, s := range a.sessions {
 			sizes["entries"] += len(s.entries)
-			sizes["missed"] += len(s.missed)
-			sizes["received"] += len(s.received)
+			sizes["missed"] += len(s.extra().missed)
+			sizes["received"] += len(s.extra().received)
 		}
 		a.mu.Unlock()
 	}
@@ -66,7 +66,7 @@ func (h *Host) RecentMessages(account string) (n int) {
 func (s *Session) KeptStanzas() int {
 	s.account.mu.Lock()
 	defer s.account.mu.Unlock()
-	return len(s.entries) + len(s.repeats) + len(s.missed) + len(s.received)
+	return len(s.entries) + len(s.extra().repeats) + len(s.extra().missed) + len(s.extra().received)
 }
 
 // AddLost changes the number of lost messages that other accounts have.
@@ -94,3 +94,10 @@ func (h *Host) LargestCheck() int {
 
 // BeginClose does what Close does before it lists the accounts.
 func (h *Host) BeginClose() { h.closed.Store(true) }
+
+// HasExtras reports whether the session has memory for its rare fields.
+func (s *Session) HasExtras() bool {
+	s.account.mu.Lock()
+	defer s.account.mu.Unlock()
+	return s.extras != nil
+}

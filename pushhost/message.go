@@ -393,7 +393,7 @@ func (s *Session) claimID(number uint32, key uint64) string {
 // number again.
 func (s *Session) idFor(number uint32, key uint64) string {
 	position := strconv.FormatUint(uint64(number), 10)
-	return parts.ChosenIDPrefix + s.id.ID + "#" + position + suffixOf(key)
+	return parts.ChosenIDPrefix + s.id + "#" + position + suffixOf(key)
 }
 
 // randomID returns a new ID for a message with the given key.

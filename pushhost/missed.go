@@ -34,7 +34,7 @@ type missed struct {
 	asleep bool
 }
 
-// maxMissed limits Session.missed. Beyond the limit, the oldest message is
+// maxMissed limits extras.missed. Beyond the limit, the oldest message is
 // reported early.
 const maxMissed = 1024
 
@@ -50,12 +50,13 @@ func (s *Session) expect(m *message, st *push.Stanza) {
 		s.noteReceived(st.ID)
 		return
 	}
-	if len(s.missed) == maxMissed {
-		s.reportMissed([]push.Stanza{s.missed[0].Stanza})
-		s.missed = slices.Delete(s.missed, 0, 1)
+	x := s.extra()
+	if len(x.missed) == maxMissed {
+		s.reportMissed([]push.Stanza{x.missed[0].Stanza})
+		x.missed = slices.Delete(x.missed, 0, 1)
 	}
 	o := &missed{Stanza: *st, message: m, due: s.dueTime(st, now), asleep: s.disconnected}
-	s.missed = append(s.missed, o)
+	x.missed = append(x.missed, o)
 	if o.due != 0 {
 		s.account.tickBy(o.due)
 	}
@@ -81,27 +82,29 @@ func (s *Session) dueTime(st *push.Stanza, now time.Duration) time.Duration {
 // removeMissed removes the oldest message for which match returns true. It
 // returns that message, or nil.
 func (s *Session) removeMissed(match func(*missed) bool) *missed {
-	i := slices.IndexFunc(s.missed, match)
+	x := s.extra()
+	i := slices.IndexFunc(x.missed, match)
 	if i < 0 {
 		return nil
 	}
-	o := s.missed[i]
-	s.missed = slices.Delete(s.missed, i, i+1)
+	o := x.missed[i]
+	x.missed = slices.Delete(x.missed, i, i+1)
 	return o
 }
 
 // dropMissed removes all messages for which drop returns true. It frees the
 // list if none is left.
 func (s *Session) dropMissed(drop func(*missed) bool) {
-	s.missed = slices.DeleteFunc(s.missed, drop)
-	if len(s.missed) == 0 {
-		s.missed = nil
+	x := s.extra()
+	x.missed = slices.DeleteFunc(x.missed, drop)
+	if len(x.missed) == 0 {
+		x.missed = nil
 	}
 }
 
 // delivered is called with a copy for the session. If the session expects the
-// copy, delivered removes its message from s.missed and returns it. Otherwise
-// it returns nil.
+// copy, delivered removes its message from extras.missed and returns it.
+// Otherwise it returns nil.
 func (s *Session) delivered(st *push.Stanza) *missed {
 	o := s.removeMissed(func(o *missed) bool { return o.ID == st.ID })
 	if o == nil && !st.Archived { // the server has not added the ID
@@ -188,7 +191,7 @@ func (s *Session) forgetNotified(now time.Duration) {
 // the device must now be notified of.
 func (s *Session) takeMissed() (stanzas []push.Stanza) {
 	now := s.account.host.now()
-	for _, o := range s.missed {
+	for _, o := range s.extra().missed {
 		s.check.notQueued(o, now)
 		stanzas = append(stanzas, o.Stanza)
 		s.hasMissedSome = true
@@ -199,7 +202,7 @@ func (s *Session) takeMissed() (stanzas []push.Stanza) {
 			s.account.remember(o.message, now+recentFor)
 		}
 	}
-	s.missed = nil
+	s.extra().missed = nil
 	return stanzas
 }
 

@@ -21,6 +21,11 @@ import (
 // because a server can have a million sessions.
 type queue struct {
 	entries []entry // oldest first
+	// deadline is when the client must have acknowledged the awaited entries,
+	// or answered an IQ. It is zero if the client need not do anything, or is
+	// already late.
+	deadline time.Duration
+
 	// reported is the number of entries that the Engine knows. They are the
 	// oldest ones.
 	reported int32
@@ -32,25 +37,9 @@ type queue struct {
 	// acknowledgement can cover.
 	mayHaveReceived int32
 
-	// After a resumption, the server may still send repeatsForgotten stanzas
-	// again, and then the entries in repeats.
-	repeatsForgotten uint32
-	repeats          []entry
-
-	// deadline is when the client must have acknowledged the awaited entries,
-	// or answered an IQ. It is zero if the client need not do anything, or is
-	// already late.
-	deadline time.Duration
-	// formerNick is the latest of the nicknames that the user has given up
-	// while there were entries, or nil.
-	formerNick *formerNick
-
 	// acked is the number of stanzas that the client has acknowledged, modulo
 	// 2^32.
 	acked uint32
-	// forgotten is the number of stanzas between these and entries[0]; see
-	// maxQueue.
-	forgotten uint32
 	// numbered is the number of the latest entry.
 	numbered uint32
 	// named is the highest number that is part of an ID; see claimID.
@@ -104,7 +93,7 @@ const (
 func (h *Host) ackTimeout() time.Duration { return cmp.Or(h.AckTimeout, 30*time.Second) }
 
 // length returns the number of stanzas that the client has not acknowledged.
-func (q *queue) length() uint32 { return q.forgotten + uint32(len(q.entries)) }
+func (s *Session) length() uint32 { return s.extra().forgotten + uint32(len(s.entries)) }
 
 // size returns the number of entries.
 func (q *queue) size() int32 { return int32(len(q.entries)) }
@@ -146,7 +135,7 @@ func (s *Session) appendEntry(e entry) {
 		s.dropUnconfirmed()
 	case len(s.entries) == maxQueue:
 		s.dropOldest()
-		s.forgotten++
+		s.extra().forgotten++
 	}
 	s.numbered++
 	e.number = s.numbered
@@ -198,9 +187,10 @@ func (s *Session) confirm(n int) {
 		}
 	}
 	s.removeOldest(n)
+	x := s.extra()
 	// The server has sent these stanzas again without ToClient.
-	for len(s.repeats) > 0 && isBefore(s.repeats[0].number, s.entries[0].number) {
-		s.repeats = s.repeats[1:]
+	for len(x.repeats) > 0 && isBefore(x.repeats[0].number, s.entries[0].number) {
+		x.repeats = x.repeats[1:]
 	}
 }
 
@@ -216,8 +206,8 @@ func (s *Session) removeOldest(n int) {
 		s.entries = s.entries[n:]
 		return
 	}
-	s.repeats = nil
-	s.formerNick = nil
+	s.extra().repeats = nil
+	s.extra().formerNick = nil
 	// The next stanzas can use a short list again, until a tick frees it.
 	if cap(s.entries) <= 32 && s.account.tickAt != 0 {
 		s.entries = s.entries[:0]
@@ -257,7 +247,7 @@ func (s *Session) handleAck(h uint32) {
 		s.acknowledge(h)
 	}
 	if s.account.host.Resending != ResendWithToClient {
-		s.repeatsForgotten = 0 // the server has had the time to send them
+		s.extra().repeatsForgotten = 0 // the server has had the time to send them
 	}
 }
 
@@ -278,8 +268,8 @@ func (s *Session) acknowledge(h uint32) {
 	if n > 0 || s.late {
 		s.stopDeadline()
 	}
-	old := min(n, s.forgotten)
-	s.forgotten -= old
+	old := min(n, s.extra().forgotten)
+	s.extra().forgotten -= old
 	n = min(n-old, uint32(len(s.entries)))
 	if s.mayHaveReceived >= 0 {
 		n = min(n, uint32(s.mayHaveReceived))
@@ -344,7 +334,7 @@ func (s *Session) ackDelayed(stanzas []push.Stanza) push.Event {
 	if len(stanzas) == 0 {
 		return nil
 	}
-	return push.AckDelayed{Session: s.id, Stanzas: stanzas}
+	return push.AckDelayed{Session: s.ID(), Stanzas: stanzas}
 }
 
 // lateEvent returns the eventMaker for one new stanza of a client that is
@@ -357,7 +347,7 @@ func (s *Session) lateEvent() eventMaker {
 		if len(stanzas) == 0 {
 			return nil
 		}
-		return push.StanzaQueued{Session: s.id, Stanza: stanzas[0]}
+		return push.StanzaQueued{Session: s.ID(), Stanza: stanzas[0]}
 	}
 }
 
@@ -375,7 +365,7 @@ func (s *Session) reportMessage(st push.Stanza) {
 	st.ID = s.ensureID(e)
 	st.History = e.message.history
 	if s.disconnected {
-		s.account.raise(push.StanzaQueued{Session: s.id, Stanza: st})
+		s.account.raise(push.StanzaQueued{Session: s.ID(), Stanza: st})
 	} else {
 		s.account.raise(s.ackDelayed([]push.Stanza{st}))
 	}
@@ -396,7 +386,7 @@ func (s *Session) report(entries []entry, event eventMaker, r rank) {
 	for i := range entries {
 		frozen[i] = s.freeze(&entries[i])
 	}
-	former := s.formerNick
+	former := s.extra().formerNick
 	a.post(step{rank: r, build: func() push.Event {
 		var stanzas []push.Stanza
 		for _, e := range frozen {
@@ -435,7 +425,7 @@ func (s *Session) acknowledged(entries []frozenEntry) func() push.Event {
 				ids[i] = st.ID
 			}
 		}
-		return push.Acknowledged{Session: s.id, IDs: ids}
+		return push.Acknowledged{Session: s.ID(), IDs: ids}
 	}
 }
 
@@ -466,7 +456,7 @@ func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
 	}
 	isReply := e.kind == push.KindIQ && !e.mayAlert
 	if !isReply {
-		st = s.account.host.queuedStanza(s.id.Account, e.Element, e.kind)
+		st = s.account.host.queuedStanza(s.account.jid, e.Element, e.kind)
 	}
 	st.ID = cmp.Or(e.id, st.ID)
 	if st.ID == "" {
@@ -499,25 +489,27 @@ func (s *Session) noteReceived(id string) {
 	if !h.listsReceived() {
 		return
 	}
-	if len(s.received) == maxReceived {
-		s.received = s.received[1:]
+	x := s.extra()
+	if len(x.received) == maxReceived {
+		x.received = x.received[1:]
 	}
 	now := h.now()
-	s.received = append(s.received, receipt{id, now})
+	x.received = append(x.received, receipt{id, now})
 	s.account.tickBy(now + receivedFor)
 }
 
 // expireReceived forgets the old messages.
 func (s *Session) expireReceived(now time.Duration) {
-	if len(s.received) == 0 {
+	x := s.extra()
+	if len(x.received) == 0 {
 		return
 	}
-	newest := s.received[len(s.received)-1]
+	newest := x.received[len(x.received)-1]
 	if s.account.isDue(newest.at+receivedFor, now) {
-		s.received = nil
+		x.received = nil
 		return
 	}
-	s.received = slices.DeleteFunc(s.received, func(r receipt) bool {
+	x.received = slices.DeleteFunc(x.received, func(r receipt) bool {
 		return now-r.at >= receivedFor
 	})
 }
@@ -531,7 +523,7 @@ func (s *Session) lastReceived() *push.Received {
 	}
 	s.expireReceived(s.account.host.now())
 	list := new(push.Received)
-	for _, r := range s.received {
+	for _, r := range s.extra().received {
 		list.IDs = append(list.IDs, r.id)
 	}
 	return list
@@ -558,7 +550,7 @@ const (
 // one of the queue that the server sends again. skipRepeat releases account.mu
 // while it reads the elements.
 func (s *Session) skipRepeat(out *outgoing) bool {
-	if len(s.repeats) == 0 {
+	if len(s.extra().repeats) == 0 {
 		return false
 	}
 	a := s.account
@@ -566,19 +558,19 @@ func (s *Session) skipRepeat(out *outgoing) bool {
 	if !sure && !out.isDelayed && out.kind == push.KindMessage && s.isNewMessage(&out.stanza) {
 		return false
 	}
-	if s.repeatsForgotten > 0 {
-		s.repeatsForgotten--
+	if s.extra().repeatsForgotten > 0 {
+		s.extra().repeatsForgotten--
 		return true
 	}
-	next := s.repeats[0]
+	next := s.extra().repeats[0]
 	same := sure
 	if !sure {
 		a.mu.Unlock()
-		same = isRepeat(s.id.Account, xmlOf(next.original()), xmlOf(out.Element))
+		same = isRepeat(s.account.jid, xmlOf(next.original()), xmlOf(out.Element))
 		a.mu.Lock()
 	}
-	if same && len(s.repeats) > 0 && s.repeats[0].number == next.number {
-		s.repeats = s.repeats[1:]
+	if same && len(s.extra().repeats) > 0 && s.extra().repeats[0].number == next.number {
+		s.extra().repeats = s.extra().repeats[1:]
 	}
 	return same || s.ended
 }
@@ -595,8 +587,8 @@ func (s *Session) isNewMessage(st *push.Stanza) bool {
 // expectRepeats is called when the server is about to send the queue again.
 func (s *Session) expectRepeats() {
 	if s.account.host.Resending != ResendWithoutToClient {
-		s.repeatsForgotten = s.forgotten
-		s.repeats = slices.Clone(s.entries)
+		s.extra().repeatsForgotten = s.extra().forgotten
+		s.extra().repeats = slices.Clone(s.entries)
 	}
 }
 

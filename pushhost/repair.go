@@ -365,7 +365,7 @@ func (a *accountState) repairSessions(posted time.Duration, closes *Session) boo
 // first failure.
 func (a *accountState) closeAgain(sessions []*Session, posted time.Duration) bool {
 	for _, s := range sessions {
-		if a.handle(push.SessionClose{Session: s.id}, posted) != nil {
+		if a.handle(push.SessionClose{Session: s.ID()}, posted) != nil {
 			return false
 		}
 	}
@@ -378,7 +378,7 @@ func (a *accountState) openAgain(sessions []*Session, posted time.Duration) bool
 	for _, s := range sessions {
 		a.mu.Lock()
 		restored := s.restoredEvent()
-		presence := push.SessionPresence{Session: s.id, Away: s.away, DoNotDisturb: s.dnd}
+		presence := push.SessionPresence{Session: s.ID(), Away: s.away, DoNotDisturb: s.dnd}
 		a.mu.Unlock()
 		if a.handle(restored, posted) != nil || a.handle(presence, posted) != nil {
 			return false

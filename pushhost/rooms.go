@@ -105,15 +105,15 @@ func (s *Session) presenceToClient(data []byte) {
 	case p.typ == "" && p.own:
 		s.enterRoom(&p)
 	// The presence about a destroyed room has no status (XEP-0045 §10.9).
-	case p.typ == "unavailable" && s.rooms[p.room].Nick == p.nick:
+	case p.typ == "unavailable" && s.extra().rooms[p.room].Nick == p.nick:
 		s.setRoom(p.room, occupant{})
 	}
 }
 
 // enterRoom handles a room's presence about the user. account.mu must be held.
 func (s *Session) enterRoom(p *roomPresence) {
-	old, joined := s.rooms[p.room]
-	wanted := s.joining[p.room]
+	old, joined := s.extra().rooms[p.room]
+	wanted := s.extra().joining[p.room]
 	asked := p.nick == wanted || p.assigned && wanted != ""
 	// Tigase also sends the status 110 about the account's other clients
 	// (PresenceModule.java of tigase-muc). So a client that is in the room only
@@ -122,7 +122,7 @@ func (s *Session) enterRoom(p *roomPresence) {
 		return
 	}
 	if asked {
-		delete(s.joining, p.room)
+		delete(s.extra().joining, p.room)
 	}
 	o := occupant{
 		Nick:         strings.Clone(p.nick),
@@ -139,20 +139,22 @@ func (s *Session) enterRoom(p *roomPresence) {
 // of an occupant (XEP-0045 §7.2.1, §7.6). account.mu must be held.
 func (s *Session) askForNick(to string) {
 	room, nick, _ := strings.Cut(strings.Clone(to), "/")
-	if nick == "" || len(to) > maxRoomBytes || s.rooms[room].Nick == nick {
+	x := s.extra()
+	if nick == "" || len(to) > maxRoomBytes || x.rooms[room].Nick == nick {
 		return
 	}
-	if s.joining == nil || len(s.joining) >= maxRooms {
-		s.joining = make(map[string]string)
+	if x.joining == nil || len(x.joining) >= maxRooms {
+		x.joining = make(map[string]string)
 	}
-	s.joining[room] = nick
+	x.joining[room] = nick
 }
 
 // setRoom records that the client has joined or left a room. account.mu must be
 // held.
 func (s *Session) setRoom(room string, o occupant) {
-	old, joined := s.rooms[room]
-	tooMany := !joined && len(s.rooms) >= maxRooms
+	x := s.extra()
+	old, joined := x.rooms[room]
+	tooMany := !joined && len(x.rooms) >= maxRooms
 	tooLong := len(room)+len(o.Nick)+len(o.ID) > maxRoomBytes
 	if tooMany || tooLong {
 		o = occupant{}
@@ -161,11 +163,11 @@ func (s *Session) setRoom(room string, o occupant) {
 	case o == old:
 		return
 	case o == occupant{}:
-		delete(s.rooms, room)
-	case s.rooms == nil:
-		s.rooms = map[string]occupant{room: o}
+		delete(x.rooms, room)
+	case x.rooms == nil:
+		x.rooms = map[string]occupant{room: o}
 	default:
-		s.rooms[room] = o
+		x.rooms[room] = o
 	}
 	if joined {
 		s.account.noteFormerNick(room + "/" + old.Nick)
@@ -177,8 +179,9 @@ func (s *Session) setRoom(room string, o occupant) {
 // which the user had the given address in a room. a.mu must be held.
 func (a *accountState) noteFormerNick(jid string) {
 	for _, s := range a.sessions {
-		if len(s.entries) > 0 && s.formerNick.count() < maxRooms {
-			s.formerNick = &formerNick{jid: jid, last: s.numbered, older: s.formerNick}
+		x := s.extra()
+		if len(s.entries) > 0 && x.formerNick.count() < maxRooms {
+			x.formerNick = &formerNick{jid: jid, last: s.numbered, older: x.formerNick}
 		}
 	}
 }
@@ -206,7 +209,7 @@ func (a *accountState) publishNicks(room string) {
 // nicksIn returns the user's current nicknames in a room. a.mu must be held.
 func (a *accountState) nicksIn(room string) (all nicknames) {
 	for _, s := range a.sessions {
-		if o, ok := s.rooms[room]; ok {
+		if o, ok := s.extra().rooms[room]; ok {
 			all.nicks = append(all.nicks, o.Nick)
 			all.occupantID = cmp.Or(all.occupantID, o.ID)
 		}
@@ -255,7 +258,7 @@ func withFormerNick(st push.Stanza, number uint32, latest *formerNick) push.Stan
 
 // leaveRooms records that the client is in no room. account.mu must be held.
 func (s *Session) leaveRooms() {
-	for room := range s.rooms {
+	for room := range s.extra().rooms {
 		s.setRoom(room, occupant{})
 	}
 }
@@ -263,7 +266,7 @@ func (s *Session) leaveRooms() {
 // isInRoom reports whether the client has joined the room of an address.
 // account.mu must be held.
 func (s *Session) isInRoom(jid string) bool {
-	_, joined := s.rooms[addr.Bare(jid)]
+	_, joined := s.extra().rooms[addr.Bare(jid)]
 	return joined
 }
 
@@ -285,7 +288,7 @@ func (a *accountState) roomEvent(st *push.Stanza) push.Event {
 		strings.Contains(st.XML, "urn:xmpp:mucsub:")
 	var joined []*Session
 	for _, s := range a.sessions {
-		o, ok := s.rooms[addr.Bare(st.From)]
+		o, ok := s.extra().rooms[addr.Bare(st.From)]
 		if ok || toAll || s.jid == st.To || m.sentTo.has(s.tag) {
 			joined = append(joined, s)
 		}
@@ -299,7 +302,7 @@ func (a *accountState) roomEvent(st *push.Stanza) push.Event {
 	st.ID = m.ensureID(joined)
 	ev := push.RoomMessage{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
 	for _, s := range joined {
-		ev.Joined = append(ev.Joined, s.id.ID)
+		ev.Joined = append(ev.Joined, s.id)
 		s.expect(m, &ev.Stanza)
 	}
 	return ev

@@ -41,7 +41,7 @@ type Client struct {
 // Session do nothing.
 type Session struct {
 	account *accountState
-	id      push.SessionID
+	id      string        // SessionID.ID
 	jid     string        // in prepared form
 	client  string        // Client.ID
 	check   *sessionCheck // nil without Config.Strict
@@ -56,13 +56,47 @@ type Session struct {
 	// hasMissedSome is set if the device may have been notified of a message
 	// that is not in the queue. The session can still get such a message.
 	hasMissedSome bool
+	queue
+	extras *extras // nil until they are needed; see Session.extra
+}
+
+// extras contains the fields of a Session that are empty in most sleeping
+// sessions, of which a server can have a million.
+type extras struct {
 	// rooms contains the rooms that the client has joined, by bare JID.
 	rooms map[string]occupant
 	// joining contains the nicknames that the client has asked rooms for.
-	joining  map[string]string
-	missed   []*missed // oldest first
-	received []receipt // oldest first
-	queue
+	joining map[string]string
+	// formerNick is the latest of the nicknames that the user has given up
+	// while there were entries, or nil.
+	formerNick *formerNick
+	missed     []*missed // oldest first
+	received   []receipt // oldest first
+	// After a resumption, the server may still send repeatsForgotten stanzas
+	// again, and then the entries in repeats.
+	repeats          []entry
+	repeatsForgotten uint32
+	// forgotten is the number of stanzas between the acknowledged ones and
+	// entries[0]; see maxQueue.
+	forgotten uint32
+}
+
+// extra returns s.extras, which it creates if necessary. account.mu must be
+// held, and the result is only valid that long.
+func (s *Session) extra() *extras {
+	if s.extras == nil {
+		s.extras = new(extras)
+	}
+	return s.extras
+}
+
+// freeExtras frees s.extras if they are empty. account.mu must be held.
+func (s *Session) freeExtras() {
+	x := s.extra()
+	elements := len(x.rooms) + len(x.joining) + len(x.missed) + len(x.received) + len(x.repeats)
+	if elements == 0 && x.formerNick == nil && x.repeatsForgotten == 0 && x.forgotten == 0 {
+		s.extras = nil
+	}
 }
 
 // maxSessions limits the sessions of an account. The Engine has the same limit.
@@ -78,22 +112,23 @@ func (h *Host) Open(c Client) *Session {
 	if h.isOff() {
 		return nil
 	}
+	account := accountOf(c.JID)
 	s := &Session{
-		id:     push.SessionID{Account: accountOf(c.JID), ID: rand.Text()},
+		id:     rand.Text(),
 		jid:    addr.Spelled(c.JID),
 		client: c.ID,
 		queue:  queue{mayHaveReceived: -1},
 	}
-	s.check = h.strict.open(s, &c)
+	s.check = h.strict.open(s, account, &c)
 	var saved state
 	var queued []outgoing
 	if c.State != nil {
 		saved = s.decode(c.State)
-		queued = h.readQueue(s.id.Account, c.Queue)
+		queued = h.readQueue(account, c.Queue)
 	}
-	a := h.lock(s.id.Account)
+	a := h.lock(account)
 	if a == nil {
-		h.strict.afterClose(s.id.Account, "Open")
+		h.strict.afterClose(account, "Open")
 		return nil
 	}
 	defer a.mu.Unlock()
@@ -101,7 +136,7 @@ func (h *Host) Open(c Client) *Session {
 	if c.State != nil {
 		s.restore(&c, &saved, queued)
 	} else {
-		a.raise(push.SessionOpen{Session: s.id, JID: s.jid, Client: c.ID})
+		a.raise(push.SessionOpen{Session: s.ID(), JID: s.jid, Client: c.ID})
 	}
 	return s
 }
@@ -126,10 +161,10 @@ func (a *accountState) addSession(s *Session) {
 // ID returns the ID that the session has in the Engine, for example in calls of
 // [push.Resumption].
 func (s *Session) ID() push.SessionID {
-	if s == nil {
+	if s.isOff() {
 		return push.SessionID{}
 	}
-	return s.id
+	return push.SessionID{Account: s.account.jid, ID: s.id}
 }
 
 // isOff reports whether s is nil, or was not created by Open.
@@ -171,8 +206,8 @@ func (s *Session) hibernate() {
 	}
 	missed := s.takeMissed()
 	ev := push.HibernationStart{
-		Session:  s.id,
-		InRoom:   push.FactOf(len(s.rooms) > 0),
+		Session:  s.ID(),
+		InRoom:   push.FactOf(len(s.extra().rooms) > 0),
 		Received: s.lastReceived(),
 	}
 	s.disconnected = true
@@ -180,15 +215,16 @@ func (s *Session) hibernate() {
 	s.sentBeforeLoss = s.acked + s.length()
 	// A server that is sending the queue again may finish that.
 	if s.account.host.Resending != ResendWithToClient {
-		s.repeats = nil
+		s.extra().repeats = nil
 	}
-	s.repeatsForgotten = 0
+	s.extra().repeatsForgotten = 0
 	// The missed messages come last. Otherwise a copy of the user's own message
 	// in the queue would mark them as read.
 	s.reportAll(func(queued []push.Stanza) push.Event {
 		ev.Stanzas = append(queued, missed...)
 		return ev
 	})
+	s.freeExtras()
 }
 
 // Resumed reports that the client has resumed the session. The argument h is
@@ -209,7 +245,7 @@ func (s *Session) reconnect(h uint32) {
 	s.disconnected = false
 	s.restored = false
 	s.forgetNotified(s.account.host.now())
-	s.account.raise(push.HibernationEnd{Session: s.id})
+	s.account.raise(push.HibernationEnd{Session: s.ID()})
 	// A client that has lost its latest count continues with the lower one. If
 	// the server accepts that, the client's numbers are the ones that count.
 	if isBefore(h, s.acked) {
@@ -281,7 +317,7 @@ func (s *Session) end(received *push.Received) {
 			a.remember(e.message, now+leftFor)
 		}
 	}
-	a.post(step{event: push.SessionClose{Session: s.id, Received: received}, closes: s})
+	a.post(step{event: push.SessionClose{Session: s.ID(), Received: received}, closes: s})
 	s.leaveRooms()
 	s.stored = false
 	s.remove()
@@ -293,9 +329,9 @@ func (s *Session) remove() {
 	a := s.account
 	a.sessions = slices.DeleteFunc(a.sessions, func(o *Session) bool { return o == s })
 	s.ended = true
-	s.repeats = nil
-	s.missed = nil
-	s.received = nil
+	s.extra().repeats = nil
+	s.extra().missed = nil
+	s.extra().received = nil
 	if !s.stored { // otherwise State still needs the entries
 		s.entries = nil
 	}

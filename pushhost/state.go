@@ -83,13 +83,13 @@ func (s *Session) Move() []byte {
 // encode returns the session's state. account.mu must be held.
 func (s *Session) encode(moved bool) []byte {
 	data, _ := json.Marshal(state{ // these types cannot fail
-		ID:        s.id.ID,
+		ID:        s.id,
 		Connected: !s.disconnected,
 		Moved:     moved,
 		Away:      s.away,
 		DND:       s.dnd,
 		Acked:     s.acked,
-		Rooms:     s.rooms,
+		Rooms:     s.extra().rooms,
 		IDs:       s.chosenIDs(),
 	})
 	return data
@@ -101,7 +101,7 @@ func (s *Session) chosenIDs() map[uint32]string {
 		return nil
 	}
 	ids := make(map[uint32]string)
-	first := s.acked + s.forgotten + 1 // the number of s.entries[0]
+	first := s.acked + s.extra().forgotten + 1 // the number of s.entries[0]
 	for i := max(0, len(s.entries)-maxSavedIDs); i < len(s.entries); i++ {
 		e := &s.entries[i]
 		if e.message != nil && strings.HasPrefix(s.ensureID(e), parts.ChosenIDPrefix) {
@@ -123,7 +123,7 @@ func (s *Session) decode(data []byte) state {
 		s.check.unusableState()
 		return state{}
 	}
-	s.id.ID = saved.ID
+	s.id = saved.ID
 	return saved
 }
 
@@ -143,12 +143,12 @@ func (s *Session) restoredEvent() push.Event {
 	// The server may have been advised to keep the session for longer. If not,
 	// the Engine only advises the normal time once more.
 	return push.SessionRestored{
-		Session:    s.id,
+		Session:    s.ID(),
 		JID:        s.jid,
 		Client:     s.client,
 		Hibernated: s.disconnected,
 		Extended:   s.disconnected,
-		InRoom:     push.FactOf(len(s.rooms) > 0),
+		InRoom:     push.FactOf(len(s.extra().rooms) > 0),
 	}
 }
 

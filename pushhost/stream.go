@@ -58,7 +58,7 @@ func (s *Session) ToClient(e Element) {
 		s.nonzaToClient(e, name)
 		return
 	}
-	out := s.account.host.readOutgoing(s.id.Account, e, kind, name)
+	out := s.account.host.readOutgoing(s.account.jid, e, kind, name)
 	if out.kind == push.KindPresence {
 		s.presenceToClient(xmlOf(e))
 	}
@@ -209,7 +209,7 @@ func (s *Session) FromClient(e Element) *push.Answer {
 // handleMarker raises Displayed if a stanza of the client shows that the user
 // has read a chat.
 func (s *Session) handleMarker(data []byte) {
-	if ev, err := push.ParseDisplayed(s.id, data); err == nil && s.lock() {
+	if ev, err := push.ParseDisplayed(s.ID(), data); err == nil && s.lock() {
 		s.account.raise(ev)
 		s.account.mu.Unlock()
 	}
@@ -220,10 +220,10 @@ func (s *Session) handleMarker(data []byte) {
 func (s *Session) answer(iq []byte) *push.Answer {
 	h := s.account.host
 	to := addr.Spelled(tagOf(iq).to)
-	if to != "" && to != s.id.Account && to != addr.Domain(s.id.Account) {
+	if to != "" && to != s.account.jid && to != addr.Domain(s.account.jid) {
 		return nil
 	}
-	request, err := h.parseRequest(s.id, iq)
+	request, err := h.parseRequest(s.ID(), iq)
 	if err != nil {
 		return nil
 	}
@@ -237,11 +237,11 @@ func (s *Session) answer(iq []byte) *push.Answer {
 	answer := request.Answer(ctx, h)
 	const refused = "pushhost: a client's request was refused"
 	if request.Refusal != nil && h.failures.Admit(refused, request.Refusal) {
-		h.log.Warn(refused, "account", s.id.Account, "err", request.Refusal)
+		h.log.Warn(refused, "account", s.account.jid, "err", request.Refusal)
 	}
 	if answer.Err != nil && !errors.Is(answer.Err, push.ErrMisuse) {
 		h.log.Error("pushhost: a client's request failed",
-			"account", s.id.Account, "err", answer.Err)
+			"account", s.account.jid, "err", answer.Err)
 	}
 	return answer
 }
@@ -253,7 +253,7 @@ func (s *Session) handleNonza(data []byte) {
 	case !r.Open():
 	case r.Is(nsCSI, "active"):
 		if s.lock() {
-			s.account.raise(push.SessionActive{Session: s.id})
+			s.account.raise(push.SessionActive{Session: s.ID()})
 			s.account.mu.Unlock()
 		}
 	case r.Is(nsSM, "a") || r.Is(nsSM2, "a"):
@@ -303,6 +303,6 @@ func (s *Session) setPresence(away, dnd bool) {
 	if away != s.away || dnd != s.dnd {
 		s.away = away
 		s.dnd = dnd
-		s.account.raise(push.SessionPresence{Session: s.id, Away: away, DoNotDisturb: dnd})
+		s.account.raise(push.SessionPresence{Session: s.ID(), Away: away, DoNotDisturb: dnd})
 	}
 }

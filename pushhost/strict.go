@@ -90,7 +90,7 @@ type checker struct {
 	accounts map[string]*probe.Calls
 	// unclosed contains the sessions for which the server has called none of
 	// Close, Move and State. The value is set if the package has ended it.
-	unclosed map[*Session]bool
+	unclosed map[*sessionCheck]bool
 }
 
 // These constants are the indexes of checker.counts.
@@ -139,7 +139,7 @@ func newChecker(h *Host, cfg push.Config) *checker {
 		messages:      make(map[messageKey]*messageCheck),
 		archived:      make(map[messageKey]uint64),
 		accounts:      make(map[string]*probe.Calls),
-		unclosed:      make(map[*Session]bool),
+		unclosed:      make(map[*sessionCheck]bool),
 	}
 }
 
@@ -307,11 +307,11 @@ func (c *checker) closing() {
 		"ToClient was never called; "+callToClient)
 	// Host.Close ends the remaining sessions. But in a test, clients log out.
 	neverCloses := c.inTest && c.counts[calledClose] == 0 && len(c.unclosed) >= tooOften
-	for s, ended := range c.unclosed {
+	for k, ended := range c.unclosed {
 		if ended || neverCloses {
-			c.reportFor(s.id.Account, "Close-missing", "Session.Close was not called for %q; "+
+			c.reportFor(k.account, "Close-missing", "Session.Close was not called for %q; "+
 				"call it when a session ends, also if it is replaced or not resumed, "+
-				"and call Open only once for each session", words.Cut(s.jid, 100))
+				"and call Open only once for each session", words.Cut(k.s.jid, 100))
 		}
 	}
 }
@@ -548,6 +548,7 @@ func (c *checker) reportUnstamped(account string) {
 type sessionCheck struct {
 	*checker
 	s       *Session
+	account string
 	sending atomic.Int32 // the number of calls of ToClient that have not returned
 
 	// sent contains the last element of ToClient, and the hash of its text.
@@ -570,31 +571,32 @@ type sessionCheck struct {
 }
 
 // open checks a call of Open, and returns the checks for its session.
-func (c *checker) open(s *Session, client *Client) *sessionCheck {
+func (c *checker) open(s *Session, account string, client *Client) *sessionCheck {
 	if !c.lock() {
 		return nil
 	}
 	defer c.mu.Unlock()
-	c.count(calledOpen, s.id.Account)
+	k := &sessionCheck{checker: c, s: s, account: account}
+	c.count(calledOpen, account)
 	if client.State == nil {
-		c.count(newSessions, s.id.Account)
+		c.count(newSessions, account)
 	}
 	if _, err := addr.Parse(client.JID); err != nil || addr.Resource(client.JID) == "" {
-		c.reportFor(s.id.Account, "Open-jid", "Open was called with %q, which is not a full JID; "+
+		c.reportFor(account, "Open-jid", "Open was called with %q, which is not a full JID; "+
 			"call it after the resource is bound", words.Cut(client.JID, 100))
 	}
-	c.calls(s.id.Account).Open++
+	c.calls(account).Open++
 	if len(c.unclosed) < c.limit {
-		c.unclosed[s] = false
+		c.unclosed[k] = false
 	}
-	return &sessionCheck{checker: c, s: s}
+	return k
 }
 
 // lock locks the checker and returns true, unless k is nil.
 func (k *sessionCheck) lock() bool { return k != nil && k.checker.lock() }
 
 // report counts a mistake that concerns the session. k.mu must be held.
-func (k *sessionCheck) report(kind, text string) { k.reportFor(k.s.id.Account, kind, "%s", text) }
+func (k *sessionCheck) report(kind, text string) { k.reportFor(k.account, kind, "%s", text) }
 
 func (k *sessionCheck) setAvailable(available bool) {
 	if k.lock() {
@@ -615,8 +617,8 @@ func (k *sessionCheck) unusableState() {
 func (k *sessionCheck) replaced() {
 	if k.lock() {
 		defer k.mu.Unlock()
-		if _, ok := k.unclosed[k.s]; ok {
-			k.unclosed[k.s] = true
+		if _, ok := k.unclosed[k]; ok {
+			k.unclosed[k] = true
 		}
 	}
 }
@@ -626,12 +628,12 @@ func (k *sessionCheck) replaced() {
 func (k *sessionCheck) released(closed bool) {
 	if k.lock() {
 		defer k.mu.Unlock()
-		k.count(calledClose, k.s.id.Account)
-		if _, ok := k.unclosed[k.s]; ok {
-			k.calls(k.s.id.Account).Close++
+		k.count(calledClose, k.account)
+		if _, ok := k.unclosed[k]; ok {
+			k.calls(k.account).Close++
 		}
 		k.isClosed = k.isClosed || closed
-		delete(k.unclosed, k.s)
+		delete(k.unclosed, k)
 	}
 }
 
@@ -650,16 +652,15 @@ type sentElement struct {
 
 // describe reads the argument of ToClient.
 func (k *sessionCheck) describe(e Element) *sentElement {
-	account := k.s.id.Account
 	data := xmlOf(e)
 	t := tagOf(data)
 	sent := &sentElement{Element: e, hash: maphash.Bytes(k.seed, data)}
 	sent.kind, sent.name = kindOf(e)
 	if sent.kind == push.KindMessage {
-		sent.stanza = k.host.stanza(account, e)
+		sent.stanza = k.host.stanza(k.account, e)
 	}
 	sent.isUnique = sent.stanza.ID != "" || sent.kind == push.KindIQ && t.id != ""
-	isOwn := addr.Bare(t.from) == account || addr.Bare(sent.stanza.From) == account
+	isOwn := addr.Bare(t.from) == k.account || addr.Bare(sent.stanza.From) == k.account
 	// For a delayed message, Message may have been called before a restart.
 	sent.isCopy = isOwn || isDelayed(data)
 	return sent
@@ -687,9 +688,9 @@ func (k *sessionCheck) toClient(e Element) {
 	defer s.account.mu.Unlock()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.count(calledToClient, s.id.Account)
+	k.count(calledToClient, k.account)
 	if sent.kind == push.KindMessage {
-		k.count(messagesToClient, s.id.Account)
+		k.count(messagesToClient, k.account)
 	}
 	k.justResumed = false
 	switch {
@@ -719,7 +720,7 @@ func (k *sessionCheck) checkStanza(sent *sentElement) {
 	// The server may deliver the queue of an ended session to this one.
 	m := s.account.find(&sent.stanza, now, func(m *message) bool { return m.left })
 	isCopy := sent.isCopy || m != nil && m.left
-	isResent := len(s.repeats) > 0
+	isResent := len(s.extra().repeats) > 0
 
 	isSameAgain := k.sent != nil && sent.hash == k.sentHash && now-k.sentAt < atOnce
 	if isSameAgain && sent.isUnique && !isResent && (sent.kind == push.KindIQ || !isCopy) {
@@ -733,7 +734,7 @@ func (k *sessionCheck) checkStanza(sent *sentElement) {
 		k.sentAt = now
 	}
 	if k.seesAll && !isCopy && !isResent && !s.restored {
-		k.checkCopy(s.id.Account, &sent.stanza)
+		k.checkCopy(k.account, &sent.stanza)
 	}
 }
 
@@ -750,7 +751,7 @@ func (k *sessionCheck) fromClient(data []byte) {
 	defer s.account.mu.Unlock()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.count(calledFromClient, k.s.id.Account)
+	k.count(calledFromClient, k.account)
 	k.justResumed = false
 	hash := maphash.Bytes(k.seed, data)
 	switch {
@@ -762,7 +763,7 @@ func (k *sessionCheck) fromClient(data []byte) {
 		k.report("FromClient-twice", "an IQ was passed to FromClient twice; "+
 			"call it once for each element")
 	case s.late: // the client is connected, so it has probably acknowledged
-		k.count(missedAcknowledgements, k.s.id.Account)
+		k.count(missedAcknowledgements, k.account)
 	}
 	k.receivedHash = hash
 	k.receivedAt = k.host.now()
@@ -796,7 +797,7 @@ func (k *sessionCheck) notQueued(o *missed, now time.Duration) {
 func (k *sessionCheck) unacknowledged() {
 	if k != nil && k.s.awaited > 0 && k.s.counting && k.lock() {
 		defer k.mu.Unlock()
-		k.count(missedAcknowledgements, k.s.id.Account)
+		k.count(missedAcknowledgements, k.account)
 	}
 }
 
@@ -806,7 +807,7 @@ func (k *sessionCheck) timedOut() {
 		return
 	}
 	defer k.mu.Unlock()
-	k.count(missedAcknowledgements, k.s.id.Account)
+	k.count(missedAcknowledgements, k.account)
 	k.timeouts++
 	if k.timeouts == tooOften {
 		k.report("ToClient-surplus",
@@ -822,7 +823,7 @@ func (k *sessionCheck) acknowledged(h uint32) {
 		return
 	}
 	defer k.mu.Unlock()
-	k.count(acknowledgements, k.s.id.Account)
+	k.count(acknowledgements, k.account)
 	if int32(h-k.s.acked) >= int32(k.s.length()) {
 		k.timeouts = 0
 	}
@@ -859,7 +860,7 @@ func (k *sessionCheck) disconnected() {
 		return
 	}
 	defer k.mu.Unlock()
-	k.count(calledDisconnected, k.s.id.Account)
+	k.count(calledDisconnected, k.account)
 	k.justResumed = false
 	switch s := k.s; {
 	case s.disconnected && !s.restored:
@@ -868,7 +869,7 @@ func (k *sessionCheck) disconnected() {
 	case !s.counting:
 		k.reportNotCounting()
 	case !s.disconnected && s.awaited > 0:
-		k.count(missedAcknowledgements, k.s.id.Account)
+		k.count(missedAcknowledgements, k.account)
 	}
 }
 
@@ -885,7 +886,7 @@ func (k *sessionCheck) resumed(h uint32) {
 		k.report("Resumed-twice", "Resumed was called twice; call it once for each resumption")
 	case !s.disconnected && !s.restored:
 		// A client can resume its session before the server notices the loss.
-		k.count(resumedWhileConnected, k.s.id.Account)
+		k.count(resumedWhileConnected, k.account)
 		if k.isEnough(resumedWhileConnected, tooOften) && k.counts[calledDisconnected] == 0 {
 			k.report("Disconnected-missing",
 				"sessions are resumed, but Disconnected was never called, "+
