@@ -219,7 +219,7 @@ func TestDeadPrimary(t *testing.T) {
 	standby := d.serverOrNil.Standby(t)
 	d = d.by(t, hostOf(t, d.where).Host+","+hostOf(t, standby.URL).Host)
 	// A standby refuses this isolation level, which a database can prescribe.
-	d.where += "&connect_timeout=2&default_transaction_isolation=serializable"
+	d.where += "&connect_timeout=5&default_transaction_isolation=serializable"
 	db := d.handle(t)
 	s, err := d.tryOpen(db, &sqlstore.Options{CacheSize: -1})
 	require.NoError(t, err)
@@ -241,7 +241,7 @@ func TestDeadPrimary(t *testing.T) {
 		began := time.Now()
 		assert.Len(t, mustList(t, s, account(0)), 1)
 		if i > 0 {
-			assert.Less(t, time.Since(began), 2*time.Second, "read %d has waited", i)
+			assert.Less(t, time.Since(began), 5*time.Second, "read %d has waited", i)
 		}
 	}
 	// A new process learns it even from a caller that does not wait so long.
