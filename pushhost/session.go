@@ -132,6 +132,7 @@ func (h *Host) Open(c Client) *Session {
 		return nil
 	}
 	defer a.mu.Unlock()
+	s.account = a
 	a.addSession(s)
 	if c.State != nil {
 		s.restore(&c, &saved, queued)
@@ -153,7 +154,6 @@ func (a *accountState) addSession(s *Session) {
 		a.sessions[i].check.replaced()
 		a.sessions[i].notifyAndEnd()
 	}
-	s.account = a
 	s.tag = a.freeTag()
 	a.sessions = append(a.sessions, s)
 }
