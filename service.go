@@ -1,0 +1,222 @@
+package push
+
+import (
+	"strings"
+	"time"
+)
+
+// This file contains Service, which limits the publishes to one push service.
+
+// Service limits how many publishes to one push service are in flight. If the
+// push service stops replying, Admit allows one publish at a time, and
+// AdmitFairly those of two accounts. When the push service replies again, the
+// limit starts at one and doubles, so that pending publishes are not all sent
+// at once. The zero Service has the default policy. A Service is not safe for
+// simultaneous use.
+type Service struct {
+	policy *Policy
+	// inFlight is the number of publishes in flight.
+	inFlight int
+	// window is the current limit for inFlight while the service works.
+	window int
+	// silent contains the accounts whose publishes have got no reply since the
+	// last reply of the service, each between two newlines. It is not a
+	// slice, because Service has to stay comparable.
+	silent string
+	// silentAt is when the latest account was added to silent.
+	silentAt time.Time
+	// failures is the number of accounts in silent, at most Policy.BreakAfter.
+	failures int
+	// outage is zero unless the service is broken.
+	outage outage
+}
+
+// An outage is the state of a broken service. Such a service is tried between
+// longer and longer pauses.
+type outage struct {
+	// late is the number of publishes that were in flight when the service
+	// broke, and have not ended. Each of them begins the first pause anew.
+	late int
+	// pauses is the number of pauses so far. The latest one ends at probeAt.
+	pauses  int
+	probeAt time.Time
+	// witness is the account whose failure began the latest pause.
+	witness string
+	// confirmed is the end of the latest pause that does not rest on the
+	// failures of a single account.
+	confirmed time.Time
+}
+
+// NewService returns a Service for a push service that is assumed to work.
+func NewService(p *Policy) *Service {
+	p = p.resolve()
+	return &Service{policy: p, window: p.ServiceInFlight}
+}
+
+// ensurePolicy initialises the zero Service.
+func (s *Service) ensurePolicy() {
+	if s.policy == nil {
+		*s = *NewService(nil)
+	}
+}
+
+// Broken reports whether the service has stopped replying.
+func (s *Service) Broken() bool {
+	s.ensurePolicy()
+	return s.failures >= s.policy.BreakAfter
+}
+
+// InFlight returns the number of publishes that were admitted and have not
+// ended.
+func (s *Service) InFlight() int { return s.inFlight }
+
+// Admit reports whether a publish may be sent now. If ok is true, the publish
+// counts as in flight. If ok is false, call Admit again at the time retryAt. If
+// retryAt is zero, call it again when a publish has ended.
+func (s *Service) Admit(now time.Time) (ok bool, retryAt time.Time) {
+	if s.Broken() {
+		switch {
+		case s.inFlight > 0:
+			return false, time.Time{}
+		case now.Before(s.outage.probeAt):
+			return false, s.outage.probeAt
+		}
+	}
+	return s.AdmitFairly(now, 0)
+}
+
+// AdmitFairly is like Admit, but one account cannot delay the others after an
+// outage. The argument repeats is the number of publishes in flight that are
+// not the first of their account.
+//
+// The publishes of one account may fail although the service works again. So
+// AdmitFairly counts the publishes of an account as one, and tries a broken
+// service with two accounts at a time. It pauses only when both have failed,
+// unless Policy.BreakAfter is 1.
+func (s *Service) AdmitFairly(now time.Time, repeats int) (ok bool, retryAt time.Time) {
+	s.ensurePolicy()
+	switch {
+	case s.inFlight-repeats >= s.Limit(), s.inFlight >= s.policy.ServiceInFlight:
+		return false, time.Time{}
+	case now.Before(s.outage.confirmed):
+		return false, s.outage.confirmed
+	}
+	s.inFlight++
+	return true, time.Time{}
+}
+
+// AdmitCall reports whether a publish that announces a call
+// ([Account.Pressing]) may be sent now. Calls have a separate limit of the same
+// size. They are also sent to a broken service, because it may work again.
+func (s *Service) AdmitCall() bool {
+	s.ensurePolicy()
+	if s.inFlight >= 2*s.policy.ServiceInFlight {
+		return false
+	}
+	s.inFlight++
+	return true
+}
+
+// Limit returns how many publishes may be in flight now. It is less than
+// Policy.ServiceInFlight while the service is broken or recovers.
+func (s *Service) Limit() int {
+	s.ensurePolicy()
+	if s.Broken() {
+		return min(2, s.policy.BreakAfter, s.policy.ServiceInFlight)
+	}
+	return s.window
+}
+
+// Cancel takes back an admission for a publish that was not sent.
+func (s *Service) Cancel() { s.inFlight-- }
+
+// End records the end of an account's publish.
+//
+// An account can cause its own publishes to fail, for example with options that
+// the push service ignores. So the missing replies of one account count only
+// once towards Policy.BreakAfter. A publish that the host has vetoed or delayed
+// does not count at all, and neither does ErrUnsendable.
+func (s *Service) End(account string, reply Reply, now time.Time) {
+	switch {
+	case reply.Vetoed != "", !reply.NotBefore.IsZero(), reply.Failure == ErrUnsendable:
+		s.Cancel()
+	case reply.Answered(), reply.Failure == ErrNoWayBack:
+		s.reached()
+	case !s.Broken() && strings.Contains(s.silent, "\n"+account+"\n"):
+		s.Cancel()
+	default:
+		s.missed(account, now)
+	}
+}
+
+// Done records the end of a publish. answered reports whether the service
+// replied, even with an error. Done counts each missing reply against the
+// service, so that one account can make it count as broken.
+//
+// Deprecated: Use [Service.End], which prevents that.
+func (s *Service) Done(now time.Time, answered bool) {
+	if answered {
+		s.reached()
+	} else {
+		s.missed("", now)
+	}
+}
+
+// reached records the end of a publish that has reached the service.
+func (s *Service) reached() {
+	if s.Broken() {
+		s.window = 1
+	}
+	s.inFlight--
+	s.silent = ""
+	s.failures = 0
+	s.outage = outage{}
+	if s.window < s.policy.ServiceInFlight {
+		s.window++ // one more for each reply, so the window doubles with each round trip
+	}
+}
+
+// missed records the end of an account's publish without a reply.
+func (s *Service) missed(account string, now time.Time) {
+	wasBroken := s.Broken()
+	o := &s.outage
+	o.late = min(o.late, s.inFlight) // some may have been canceled
+	s.inFlight--
+	switch {
+	case !wasBroken:
+		s.silent += "\n" + account + "\n"
+		s.failures++
+		if s.Broken() {
+			o.late = s.inFlight
+			o.confirmed = s.silentAt.Add(s.policy.ProbeEvery)
+			s.pause(now, account)
+		}
+		s.silentAt = now
+	case o.late > 0:
+		o.late--
+		o.pauses = 0
+		s.pause(now, account)
+	case !now.Before(o.probeAt):
+		s.pause(now, account)
+	case account != o.witness:
+		o.confirmed = o.probeAt
+	}
+}
+
+// endPause lets a broken service be tried at once.
+func (s *Service) endPause() {
+	s.outage.probeAt = time.Time{}
+	s.outage.confirmed = time.Time{}
+}
+
+// pause begins the next pause of a broken service.
+func (s *Service) pause(now time.Time, witness string) {
+	o := &s.outage
+	factor := min(1<<min(o.pauses, 4), 10)
+	o.probeAt = now.Add(s.policy.ProbeEvery * time.Duration(factor))
+	o.pauses++
+	o.witness = witness
+	if s.policy.BreakAfter == 1 { // one account's failure is enough
+		o.confirmed = o.probeAt
+	}
+}
