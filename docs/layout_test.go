@@ -47,8 +47,8 @@ var impure = regexp.MustCompile(
 
 // allowedInCore contains the exceptions, with their reasons.
 var allowedInCore = map[string]string{
-	"notification.go uses time.Now": "a token of Push 2.0 expires some time after a Publisher has written it",
-	"account.go uses sync.Pool":     "it saves an allocation for each message, and changes no result",
+	"extensions.go uses time.Now": "a token of Push 2.0 expires some time after a Publisher has written it",
+	"account.go uses sync.Pool":   "it saves an allocation for each message, and changes no result",
 }
 
 // TestCoreIsPure checks that the core has no clock, lock, goroutine or I/O, and
