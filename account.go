@@ -15,11 +15,12 @@ import (
 // This file contains Account, the state of one account. It also contains its
 // timers, the events that it waits for, and its status for operators.
 
-// Account is the state of one account: its registrations and sessions, the
-// stanzas that have already caused notifications, and the pending
-// notifications. It has no clock, goroutines, locks, logs or I/O. The time is
-// an argument, and the methods return what to do. An Engine manages Accounts. A
-// host that does not use an Engine calls
+// Account is only for a cluster, or for other code that replaces the [Engine].
+// It is the state of one account: its registrations and sessions, the stanzas
+// that have already caused notifications, and the pending notifications. It has
+// no clock, goroutines, locks, logs or I/O. The time is an argument, and the
+// methods return what to do. An Engine manages Accounts. A host that does not
+// use an Engine calls
 //
 //   - the method Handle for every event, in order
 //   - the method Due after Handle, and at the time that Next returns; Due
@@ -209,9 +210,9 @@ type failure struct {
 	deviceProblem bool
 }
 
-// NewAccount returns an account with the stored registrations rs. Accounts can
-// share p, which must not be modified afterwards. If p is nil, the default
-// policy is used.
+// NewAccount is only for a cluster. It returns an account with the stored
+// registrations rs. Accounts can share p, which must not be modified
+// afterwards. If p is nil, the default policy is used.
 func NewAccount(name string, p *Policy, rs []Registration) *Account {
 	a := OpenAccount(name, p)
 	a.loaded = true
@@ -224,12 +225,12 @@ func NewAccount(name string, p *Policy, rs []Registration) *Account {
 	return a
 }
 
-// OpenAccount returns an account whose registrations have not been read yet.
-// The account already handles events. [Account.Load] later binds sessions to
-// the registrations. Until then, an event that needs registrations is decided
-// for the registrations that are known. If the registrations are missing, the
-// Decision has the reason ReasonStore. The event can be passed to Handle again
-// after Load. This does not notify anybody twice.
+// OpenAccount is only for a cluster. It returns an account whose registrations
+// have not been read yet. The account already handles events. [Account.Load]
+// later binds sessions to the registrations. Until then, an event that needs
+// registrations is decided for the registrations that are known. If the
+// registrations are missing, the Decision has the reason ReasonStore. The event
+// can be passed to Handle again after Load. This does not notify anybody twice.
 func OpenAccount(name string, p *Policy) *Account { return openAccount(name, p.resolve()) }
 
 // openAccount is OpenAccount for a policy that contains its defaults.
@@ -607,6 +608,9 @@ func (a *Account) Notified(k Key, now time.Time, ids ...string) bool {
 }
 
 // Abandon drops all notifications that are pending or in flight.
+//
+// Deprecated: Use [Account.Waiting] to report such notifications, or
+// [Account.MarshalBinary] to keep them.
 func (a *Account) Abandon(reason Reason, e *Effects) {
 	e = e.orNew()
 	for _, r := range a.regs {

@@ -144,7 +144,9 @@ func (k *ChangeKind) UnmarshalText(text []byte) error {
 	return enum.Read("change", changeKinds[:], k, text)
 }
 
-// Advice tells the host how long a hibernated session should stay resumable.
+// Advice is only for a cluster or an Observer; a server implements [Resumption]
+// instead. It tells the host how long a hibernated session should stay
+// resumable.
 type Advice struct {
 	Session SessionID
 	// Timeout is how long the session should stay resumable from now on. Zero
@@ -272,8 +274,9 @@ func (d *Decision) copyTo(c *Decision) {
 	}
 }
 
-// Answers holds what the host's hooks returned for an event. Recordings include
-// it, so that a replay has the same result without the host.
+// Answers is only for clusters and recordings. It holds what the host's hooks
+// returned for an event. Recordings include it, so that a replay has the same
+// result without the host.
 type Answers struct {
 	// Elsewhere are the registrations that have a session on another node
 	// ([Liveness]).
@@ -286,8 +289,8 @@ type Answers struct {
 	Chats []ChatAnswer
 }
 
-// VetoAnswer is a veto of the host. It suppresses the notification of one
-// registration for one stanza.
+// VetoAnswer is only for clusters and recordings. It is a veto of the host. It
+// suppresses the notification of one registration for one stanza.
 type VetoAnswer struct {
 	Key
 	// Stanza is the index of the stanza in its event.
@@ -317,7 +320,8 @@ func (a *Answers) clone() Answers {
 	return Answers{a.Elsewhere, slices.Clone(a.Vetoes), slices.Clone(a.Chats)}
 }
 
-// ChatAnswer is what the host knows about the chat of a stanza.
+// ChatAnswer is only for clusters and recordings. It is what the host knows
+// about the chat of a stanza.
 type ChatAnswer struct {
 	// Stanza is the index of the stanza in its event. In Facts.Chats, a
 	// negative value stands for all stanzas of the chat.
@@ -331,7 +335,8 @@ type ChatAnswer struct {
 	version uint32
 }
 
-// ChatQuestion is a question that [Account.Asks] returns for the host.
+// ChatQuestion is only for a cluster. It is a question that [Account.Asks]
+// returns for the host.
 type ChatQuestion struct {
 	// Chat is the chat's bare JID.
 	Chat string

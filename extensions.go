@@ -39,11 +39,12 @@ const (
 	nsEncryptedPayload = "urn:xmpp:sce:rfc8291:0"
 )
 
-// Split returns the notifications to send for n, each in a stanza of its own.
-// For Push 2.0, there is a notification for each stanza in n.Carried. Otherwise
-// the result is only n. Each stanza needs its own ID. If some replies are
-// errors, the first error counts as the reply to n. Wrap it in a
-// [PartialError], so that the accepted stanzas are not sent again.
+// Split is only for implementations of [Publisher]. It returns the
+// notifications to send for n, each in a stanza of its own. For Push 2.0, there
+// is a notification for each stanza in n.Carried. Otherwise the result is only
+// n. Each stanza needs its own ID. If some replies are errors, the first error
+// counts as the reply to n. Wrap it in a [PartialError], so that the accepted
+// stanzas are not sent again.
 func (n *Notification) Split() []Notification {
 	if !n.IsPush2() || len(n.Carried) < 2 {
 		return []Notification{*n}

@@ -10,7 +10,8 @@ import (
 // This file passes an event to an Account. It also finds the questions that the
 // host's hooks must answer before that.
 
-// Facts holds information that the rules may need in addition to the event.
+// Facts is only for a cluster, which passes it to [Account.Handle]. It holds
+// information that the rules may need in addition to the event.
 type Facts struct {
 	// Now is the time. It must not be earlier than in previous calls.
 	Now time.Time

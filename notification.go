@@ -126,10 +126,10 @@ func (n *Notification) MarshalXML(e *xml.Encoder, _ xml.StartElement) error {
 	return err
 }
 
-// PublishIQ is the IQ stanza that publishes a notification, for sessions of
-// mellium.im/xmpp. It is sent from the server's domain to the Notification's
-// Service. Its ID cannot be guessed. The other fields of IQ are ignored.
-// Writing it without a Notification is an error.
+// PublishIQ is only for an adapter for mellium.im/xmpp. It is the IQ stanza
+// that publishes a notification. It is sent from the server's domain to the
+// Notification's Service. Its ID cannot be guessed. The other fields of IQ are
+// ignored. Writing it without a Notification is an error.
 type PublishIQ struct {
 	stanza.IQ
 	Notification *Notification
@@ -155,8 +155,9 @@ func (p PublishIQ) MarshalXML(e *xml.Encoder, _ xml.StartElement) error {
 	return err
 }
 
-// PublishMessage is the message stanza that publishes a notification of Push
-// 2.0. The fields of Message are used as in PublishIQ.
+// PublishMessage is only for an adapter for mellium.im/xmpp. It is the message
+// stanza that publishes a notification of Push 2.0. The fields of Message are
+// used as in PublishIQ.
 type PublishMessage struct {
 	stanza.Message
 	Notification *Notification

@@ -46,9 +46,10 @@ func ParseAffiliation(data []byte) (AffiliationNone, error) {
 	return readAffiliation(stanzaxml.Parse(data))
 }
 
-// ReadAffiliation does the same as ParseAffiliation, but reads the message from
-// r, which must be positioned before the message's start element. After an
-// error it may not have read the whole message.
+// ReadAffiliation is only for an adapter that has XML tokens instead of bytes.
+// It does the same as ParseAffiliation, but reads the message from r, which
+// must be positioned before the message's start element. After an error it may
+// not have read the whole message.
 func ReadAffiliation(r xml.TokenReader) (AffiliationNone, error) {
 	return readAffiliation(stanzaxml.New(r))
 }
@@ -140,11 +141,12 @@ func ParseStanzaFor(account string, data []byte) (Stanza, error) {
 	return readStanza("", addr.Spelled(account), stanzaxml.Parse(data))
 }
 
-// ReadStanza reads a stanza from r, such as an *xml.Decoder. r must be
-// positioned before the stanza's start element. ReadStanza reads up to the
-// matching end element. Handlers of mellium.im/xmpp receive the start element
-// separately. The example shows how to put the start element back, and how to
-// keep the tokens so that the host can route the stanza.
+// ReadStanza is only for an adapter that has XML tokens instead of bytes. It
+// reads a stanza from r, such as an *xml.Decoder. r must be positioned before
+// the stanza's start element. ReadStanza reads up to the matching end element.
+// Handlers of mellium.im/xmpp receive the start element separately. The example
+// shows how to put the start element back, and how to keep the tokens so that
+// the host can route the stanza.
 //
 // Like ParseStanza, ReadStanza refuses comments, processing instructions,
 // document types and duplicate attributes.
@@ -411,9 +413,10 @@ func ParseDisplayed(session SessionID, data []byte) (Displayed, error) {
 	return readDisplayed(session, stanzaxml.Parse(data))
 }
 
-// ReadDisplayed does the same as ParseDisplayed, but reads the stanza from r. r
-// must be positioned before the stanza's start element. If ReadDisplayed
-// returns an error, it may not have read the whole stanza.
+// ReadDisplayed is only for an adapter that has XML tokens instead of bytes. It
+// does the same as ParseDisplayed, but reads the stanza from r. r must be
+// positioned before the stanza's start element. If ReadDisplayed returns an
+// error, it may not have read the whole stanza.
 func ReadDisplayed(session SessionID, r xml.TokenReader) (Displayed, error) {
 	return readDisplayed(session, stanzaxml.New(r))
 }
@@ -610,10 +613,11 @@ func (c Content) Class() Class {
 	}
 }
 
-// Features holds the properties of a stanza that determine its Content and its
-// Class. A host that has its own parser fills in the fields. For a carbon copy,
-// all fields except Carbon describe the message that the copy contains. A copy
-// that is not from the account is an ordinary message (XEP-0280 §11).
+// Features is only for an adapter with an XML parser of its own. It holds the
+// properties of a stanza that determine its Content and its Class. A host that
+// has its own parser fills in the fields. For a carbon copy, all fields except
+// Carbon describe the message that the copy contains. A copy that is not from
+// the account is an ordinary message (XEP-0280 §11).
 type Features struct {
 	// Kind says whether the stanza is a message, a presence or an IQ.
 	Kind Kind
@@ -817,5 +821,6 @@ func (f *Features) messageContent() Content {
 	return ContentNone
 }
 
-// Classify returns the class of a stanza with the features f.
+// Classify is only for an adapter with an XML parser of its own. It returns the
+// class of a stanza with the features f.
 func Classify(f Features) Class { return f.Content().Class() }

@@ -393,9 +393,10 @@ func (b *batch) contains(hash uint64) bool {
 	return slices.ContainsFunc(b.stanzas, func(n pendingStanza) bool { return n.idHash() == hash })
 }
 
-// Carried is a stanza that a notification includes in encrypted form, because
-// the client asked for it. After a restart, it still has the sender, the IDs
-// and the call. It has no XML, and the text only with Policy.IncludeBody.
+// Carried is only for implementations of [Publisher]. It is a stanza that a
+// notification includes in encrypted form, because the client asked for it.
+// After a restart, it still has the sender, the IDs and the call. It has no
+// XML, and the text only with Policy.IncludeBody.
 type Carried struct {
 	// Stanza is the stanza. Its XML is empty if it was too large to keep.
 	Stanza Stanza

@@ -146,13 +146,14 @@ type Health struct {
 // after its registration was disabled. Every Store can keep it there.
 const backMark = " (device is back)"
 
-// RenewAfter limits how often Registration.Enabled is updated if nothing else
-// in the registration changes. Clients enable push on every connect. Without
-// this limit, each connect would cost a write.
+// RenewAfter is only for implementations of [Store]. It limits how often
+// Registration.Enabled is updated if nothing else in the registration changes.
+// Clients enable push on every connect. Without this limit, each connect would
+// cost a write.
 const RenewAfter = 24 * time.Hour
 
-// Enroll returns the changes that enabling r makes to an account's
-// registrations. It is for implementations of Store.
+// Enroll is only for implementations of [Store]. It returns the changes that
+// enabling r makes to an account's registrations.
 //
 //   - stored is the registration to write. It replaces a registration with the
 //     same key. If write is false, the Store already contains it.
@@ -274,10 +275,11 @@ func (f Field) equal(g Field) bool {
 	return f.Var == g.Var && f.Type == g.Type && slices.Equal(f.Values, g.Values)
 }
 
-// Evict selects registrations to remove if there are more than limit. It
-// prefers those that notify nobody, because they are disabled or a later one
-// has their endpoint. Then it selects those that were enabled longest ago. Ties
-// are broken by key. A limit below 1 means no limit.
+// Evict is only for implementations of [Store]. It selects registrations to
+// remove if there are more than limit. It prefers those that notify nobody,
+// because they are disabled or a later one has their endpoint. Then it selects
+// those that were enabled longest ago. Ties are broken by key. A limit below 1
+// means no limit.
 func Evict(rs []Registration, limit int) []Key {
 	if limit < 1 || len(rs) <= limit {
 		return nil
@@ -300,7 +302,8 @@ func Evict(rs []Registration, limit int) []Key {
 	return keys
 }
 
-// Update describes a change to a registration's Health.
+// Update is only for implementations of [Store]. It describes a change to a
+// registration's Health.
 type Update struct {
 	// Errors and Refusals are added to the counters, which stay at 0 or above.
 	// Negative values take back earlier errors.

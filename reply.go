@@ -215,7 +215,8 @@ func (r Reply) Answered() bool {
 	return !r.Missing
 }
 
-// Result describes the effect of a reply. [Account.End] returns it.
+// Result is only for a cluster or an Observer. It describes the effect of a
+// reply. [Account.End] returns it.
 type Result struct {
 	Outcome Outcome
 	// Store reports whether the Store must be updated.
@@ -256,10 +257,10 @@ func (e *ReplyError) Error() string {
 	return "push: the push service answered " + answer
 }
 
-// PartialError is the error of a Publisher that has sent a notification in
-// several parts ([Notification.Split]), of which the push service has accepted
-// only some. These parts are not sent again. Only the author of a Publisher
-// needs this type.
+// PartialError is only for implementations of [Publisher]. It is the error of a
+// Publisher that has sent a notification in several parts
+// ([Notification.Split]), of which the push service has accepted only some.
+// These parts are not sent again.
 type PartialError struct {
 	// Accepted contains the elements of Notification.Carried that the push
 	// service has accepted.
@@ -273,9 +274,10 @@ func (e *PartialError) Error() string { return fmt.Sprint(e.Err) }
 // Unwrap returns e.Err.
 func (e *PartialError) Unwrap() error { return e.Err }
 
-// ReplyOf returns the Reply for an error of a Publisher. An error reply is a
-// *ReplyError, a stanza.Error or a *stanza.Error, possibly wrapped. A nil
-// pointer of these types stands for a reply of type result.
+// ReplyOf is only for implementations of [Publisher]. It returns the Reply for
+// an error of a Publisher. An error reply is a *ReplyError, a stanza.Error or a
+// *stanza.Error, possibly wrapped. A nil pointer of these types stands for a
+// reply of type result.
 func ReplyOf(err error) Reply { return (*Notification)(nil).ReplyOf(err) }
 
 // ReplyOf does the same as the function ReplyOf for a publish of n. Unless n is
@@ -390,11 +392,11 @@ func isNoError(err error) bool {
 	return err == nil
 }
 
-// ReadReply reads the reply to a publish from r, which must be positioned
-// before the stanza's start element. The reply is an IQ of type result or error
-// or, for Push 2.0, a message of type error. ReadReply returns the attribute
-// from as written, and the error reply, which is nil for a result. It is for a
-// host's own Publisher.
+// ReadReply is only for implementations of [Publisher]. It reads the reply to a
+// publish from r, which must be positioned before the stanza's start element.
+// The reply is an IQ of type result or error or, for Push 2.0, a message of
+// type error. ReadReply returns the attribute from as written, and the error
+// reply, which is nil for a result.
 //
 // The error wraps ErrNotPush if the stanza is not such a reply, and ErrStanza
 // if r does not contain a stanza.

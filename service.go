@@ -7,12 +7,13 @@ import (
 
 // This file contains Service, which limits the publishes to one push service.
 
-// Service limits how many publishes to one push service are in flight. If the
-// push service stops replying, Admit allows one publish at a time, and
-// AdmitFairly those of two accounts. When the push service replies again, the
-// limit starts at one and doubles, so that pending publishes are not all sent
-// at once. The zero Service has the default policy. A Service is not safe for
-// simultaneous use.
+// Service is only for code that replaces the [Engine] and the [Dispatcher]. It
+// limits how many publishes to one push service are in flight. If the push
+// service stops replying, Admit allows one publish at a time, and AdmitFairly
+// those of two accounts. When the push service replies again, the limit starts
+// at one and doubles, so that pending publishes are not all sent at once. The
+// zero Service has the default policy. A Service is not safe for simultaneous
+// use.
 type Service struct {
 	policy *Policy
 	// inFlight is the number of publishes in flight.
@@ -47,7 +48,8 @@ type outage struct {
 	confirmed time.Time
 }
 
-// NewService returns a Service for a push service that is assumed to work.
+// NewService is only for code that replaces the Engine. It returns a Service
+// for a push service that is assumed to work.
 func NewService(p *Policy) *Service {
 	p = p.resolve()
 	return &Service{policy: p, window: p.ServiceInFlight}
@@ -105,9 +107,9 @@ func (s *Service) AdmitFairly(now time.Time, repeats int) (ok bool, retryAt time
 	return true, time.Time{}
 }
 
-// AdmitCall reports whether a publish that announces a call
-// ([Account.Pressing]) may be sent now. Calls have a separate limit of the same
-// size. They are also sent to a broken service, because it may work again.
+// AdmitCall reports whether a publish that announces a call may be sent now.
+// Calls have a separate limit of the same size. They are also sent to a broken
+// service, because it may work again.
 func (s *Service) AdmitCall() bool {
 	s.ensurePolicy()
 	if s.inFlight >= 2*s.policy.ServiceInFlight {

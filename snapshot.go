@@ -40,8 +40,8 @@ import (
 // snapshotVersion is the first byte of a snapshot.
 const snapshotVersion = 1
 
-// ErrSnapshot is wrapped by errors about snapshots that cannot be read
-// completely.
+// ErrSnapshot is only for a cluster. It is wrapped by errors about snapshots
+// that cannot be read completely.
 var ErrSnapshot = errors.New("push: unusable snapshot")
 
 // section is one section of a snapshot.
@@ -118,10 +118,10 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // MarshalBinary returns a snapshot of the account. See [Account.AppendBinary].
 func (a *Account) MarshalBinary() ([]byte, error) { return a.AppendBinary(nil) }
 
-// RestoreAccount returns the account that a snapshot describes. name must be
-// the account's name. Pass its registrations to [Account.Load]; until then
-// nothing is sent. If the process that had publishes in flight has ended, call
-// [Account.Interrupted] after Load.
+// RestoreAccount is only for a cluster. It returns the account that a snapshot
+// describes. name must be the account's name. Pass its registrations to
+// [Account.Load]; until then nothing is sent. If the process that had publishes
+// in flight has ended, call [Account.Interrupted] after Load.
 //
 // The error wraps ErrSnapshot if data is damaged, belongs to another account,
 // or was written by a newer version.

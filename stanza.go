@@ -70,7 +70,7 @@ type Stanza struct {
 	MessageID string
 	// OriginID is the origin-id of a message (XEP-0359), with the same limit as
 	// MessageID. If a sender sends a message again with the same OriginID, a
-	// device is notified only once.
+	// device that has got the first copy is not notified again.
 	OriginID string
 	// Class says how important the stanza is to the user. See [Classify].
 	Class Class

@@ -238,6 +238,7 @@ func (rec *Record) account() string {
 }
 
 // earlier returns the earlier of two times. The zero time stands for never.
+// Package push has the same function, which is too small to export.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
