@@ -254,7 +254,7 @@ func (s *MemoryStore) Enable(_ context.Context, r Registration, limit int) ([]Re
 	r.Account = strings.Clone(r.Account) // the copy does not keep a whole stanza in memory
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before := s.accounts.Get(r.Account)
+	before := cloneRegistrations(s.accounts.Get(r.Account))
 	stored, _, evicted := Enroll(before, r, limit)
 	stored.Enabled = r.Enabled.UTC() // several Engines can share s
 	rs := []Registration{stored}
@@ -369,6 +369,10 @@ func (s *MemoryStore) forEach(ctx context.Context, f func(Registration)) error {
 		for _, r := range rs {
 			f(r)
 		}
+		// Metrics count the registrations once a minute. That is slow for
+		// many accounts, so let waiting writers go first.
+		s.mu.RUnlock()
+		s.mu.RLock()
 	}
 	return nil
 }
