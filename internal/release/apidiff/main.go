@@ -9,12 +9,16 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"go/types"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"golang.org/x/exp/apidiff"
 	"golang.org/x/tools/go/packages"
@@ -67,14 +71,8 @@ func loadCommit(top, commit string) (map[string]*types.Package, error) {
 		return nil, errors.New("this clone lacks the commit; " +
 			"if it is shallow, run git fetch --unshallow --tags")
 	}
-	cache, err := os.UserCacheDir()
+	tree, err := os.MkdirTemp("", "apidiff")
 	if err != nil {
-		return nil, err
-	}
-	// The folder has the same name each time, so that the go command can reuse
-	// its build cache.
-	tree := filepath.Join(cache, "push-apidiff-"+hash)
-	if err := os.MkdirAll(tree, 0o755); err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(tree)
@@ -105,9 +103,12 @@ func load(tree string) (map[string]*types.Package, error) {
 		}
 		patterns = append(patterns, m.DiskPath+"/...")
 	}
+	// With NeedDeps, the types come from the source, and nothing is compiled.
 	loaded, err := packages.Load(&packages.Config{
-		Mode: packages.NeedName | packages.NeedTypes | packages.NeedModule, Dir: tree,
-		Env: append(os.Environ(), "GOWORK="+filepath.Join(tree, "go.work")),
+		Mode: packages.NeedName | packages.NeedTypes | packages.NeedImports | packages.NeedDeps,
+		Dir:  tree,
+		Env:  append(os.Environ(), "CGO_ENABLED=0", "GOWORK="+filepath.Join(tree, "go.work")),
+		Fset: files, ParseFile: parseDeclarations,
 	}, patterns...)
 	if err != nil {
 		return nil, err
@@ -118,7 +119,10 @@ func load(tree string) (map[string]*types.Package, error) {
 			continue
 		}
 		for _, e := range p.Errors {
-			return nil, e
+			// Without the bodies of the functions, some imports are unused.
+			if !strings.HasSuffix(e.Msg, " and not used") {
+				return nil, e
+			}
 		}
 		found[p.PkgPath] = p.Types
 	}
@@ -126,6 +130,30 @@ func load(tree string) (map[string]*types.Package, error) {
 		return nil, errors.New("no packages")
 	}
 	return found, nil
+}
+
+var (
+	files  = token.NewFileSet()
+	parsed sync.Map // the results of parseDeclarations, by the name of the file
+)
+
+// parseDeclarations parses a file, and empties its functions. All commits share
+// the files of their dependencies.
+func parseDeclarations(set *token.FileSet, name string, src []byte) (*ast.File, error) {
+	if f, ok := parsed.Load(name); ok {
+		return f.(*ast.File), nil
+	}
+	f, err := parser.ParseFile(set, name, src, parser.SkipObjectResolution)
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range f.Decls {
+		if fn, ok := d.(*ast.FuncDecl); ok && fn.Body != nil {
+			fn.Body.List = []ast.Stmt{&ast.ForStmt{Body: &ast.BlockStmt{}}} // needs no return
+		}
+	}
+	parsed.Store(name, f)
+	return f, nil
 }
 
 // private reports whether external programs cannot import the package with the
