@@ -41,8 +41,9 @@ const maxMissed = 1024
 // expect records that the session should get a message that is reported to the
 // Engine.
 func (s *Session) expect(m *message, st *push.Stanza) {
-	// A call rings on all devices anyway.
-	if st.Class != push.ClassImportant || st.History || st.NoStore || m.sentTo.has(s.tag) {
+	// A call rings on all devices, but not if the Engine handles it so late
+	// that it is a missed call.
+	if st.Class == push.ClassPlain || st.History || st.NoStore || m.sentTo.has(s.tag) {
 		return
 	}
 	now := s.account.host.now()

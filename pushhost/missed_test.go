@@ -466,7 +466,6 @@ func TestWhenAMissingCopyIsReported(t *testing.T) {
 		"private":    {message: whispered("phone", "p1"), soon: reported},
 		"room":       {message: inRoom, atLast: reported},
 		"other room": {message: otherRoom, soon: []string{"AckDelayed padua@rooms.example.net#1"}},
-		"call":       {message: call()},
 		"not stored": {message: withChild(inRoom, `<no-store xmlns="urn:xmpp:hints"/>`)},
 		"history": {message: withChild(inRoom,
 			`<delay xmlns="urn:xmpp:delay" from="`+room+`" stamp="1999-01-01T00:00:00Z"/>`)},

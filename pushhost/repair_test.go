@@ -518,14 +518,16 @@ func TestCallDuringStoreOutage(t *testing.T) {
 	store := double.NewStore(double.Failing(&down, "List"))
 	inWorld(t, push.Config{Store: store}, func(w *world) {
 		w.phone("phone").Close()
+		w.phone("tablet").Close()
 		time.Sleep(time.Hour)
 		down.Store(true)
-		w.Message(juliet, "", call())
+		w.login("tablet") // it gets no copy
+		w.Message(juliet, "call", call())
 		time.Sleep(20 * time.Minute)
 		down.Store(false)
 		time.Sleep(time.Minute)
 		require.False(w, w.rangForCall())
-		w.want("phone") // a missed call
+		w.want("phone", "tablet") // a missed call
 	})
 }
 

@@ -270,6 +270,13 @@ func (s *Session) isInRoom(jid string) bool {
 	return joined
 }
 
+// isReflection reports whether a room has sent st from the client's nickname.
+// account.mu must be held.
+func (s *Session) isReflection(st *push.Stanza) bool {
+	o, joined := s.extra().rooms[addr.Bare(st.From)]
+	return joined && st.Type == push.MessageGroupchat && o.Nick == addr.Resource(st.From)
+}
+
 // isFromRoom reports whether st is a message that a room sends to the account.
 func isFromRoom(account string, st *push.Stanza) bool {
 	return st.Type == push.MessageGroupchat && st.From != "" && addr.Bare(st.From) != account

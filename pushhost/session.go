@@ -133,13 +133,27 @@ func (h *Host) Open(c Client) *Session {
 	}
 	defer a.mu.Unlock()
 	s.account = a
-	a.addSession(s)
+	a.limitSessions()
 	if c.State != nil {
+		a.addSession(s)
 		s.restore(&c, &saved, queued)
-	} else {
-		a.raise(push.SessionOpen{Session: s.ID(), JID: s.jid, Client: c.ID})
+		return s
 	}
+	// If a replaced session ended first, the account could leave the Engine's
+	// memory, and would need the Store again.
+	a.raise(push.SessionOpen{Session: s.ID(), JID: s.jid, Client: c.ID})
+	a.addSession(s)
 	return s
+}
+
+// limitSessions ends a session if the account has no room for another one. a.mu
+// must be held.
+func (a *accountState) limitSessions() {
+	if len(a.sessions) >= maxSessions {
+		i := max(0, slices.IndexFunc(a.sessions, func(o *Session) bool { return o.disconnected }))
+		a.sessions[i].check.replaced()
+		a.sessions[i].notifyAndEnd()
+	}
 }
 
 // addSession adds a new session to the account, and ends the session that it
@@ -149,10 +163,6 @@ func (a *accountState) addSession(s *Session) {
 	if i := slices.IndexFunc(a.sessions, isReplaced); i >= 0 {
 		a.sessions[i].check.replaced()
 		a.sessions[i].end(nil) // the device is connected, and needs no notification
-	} else if len(a.sessions) >= maxSessions {
-		i := max(0, slices.IndexFunc(a.sessions, func(o *Session) bool { return o.disconnected }))
-		a.sessions[i].check.replaced()
-		a.sessions[i].notifyAndEnd()
 	}
 	s.tag = a.freeTag()
 	a.sessions = append(a.sessions, s)

@@ -42,6 +42,9 @@ func TestNewSessionReplacesOld(t *testing.T) {
 		time.Sleep(time.Hour)
 		w.want()
 		require.Equal(w, []push.SessionClose{{Session: old.ID()}}, raised[push.SessionClose](w))
+		w.login("phone")
+		events := w.takeEvents()
+		require.Equal(w, push.SessionClose{Session: s.ID()}, events[len(events)-1])
 	})
 }
 

@@ -203,5 +203,8 @@ func (s *Session) restoredEntry(out *outgoing, id string) entry {
 	}
 	m := s.messageOfRestoredCopy(st, id)
 	m.sentTo.add(s.tag)
+	// The Engine would take the user's own message for a sign that the chat has
+	// just been read, and drop the notifications of later messages.
+	m.history = m.history || isOwn(s.account.jid, st) || s.isReflection(st)
 	return entry{Element: out.Element, message: m, kind: push.KindMessage, mayAlert: mayAlert(st)}
 }

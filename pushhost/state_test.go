@@ -610,3 +610,30 @@ func TestRestoreWithoutAcked(t *testing.T) {
 		})
 	}
 }
+
+// The laptop's queue contains what the user has written before the message for
+// which the phone is late.
+func TestOldReplyInARestoredQueue(t *testing.T) {
+	carbon := el(`<message from="%[1]s"><sent xmlns="urn:xmpp:carbons:2">`+
+		`<forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client" from="%[1]s/phone" `+
+		`to="romeo@example.net"><body>Ho</body></message></forwarded></sent></message>`, juliet)
+	for _, chat := range [][2]pushhost.XML{
+		{carbon, el(`<message from="romeo@example.net/a"><body>Hi</body></message>`)},
+		{said("juliet", "1", "Ho"), said("romeo", "2", "Hi")},
+	} {
+		inWorld(t, push.Config{Policy: push.Policy{DelayImportant: true}}, func(w *world) {
+			phone, laptop := w.phone("phone"), w.login("laptop")
+			join(laptop, "juliet")
+			phone.Disconnected()
+			laptop.Disconnected()
+			states := [][]byte{phone.State(), laptop.State()}
+			require.NoError(w, w.Close(w.Context()))
+			w.start()
+			w.continuePhone(states[0], 0, chat[1])
+			w.Open(pushhost.Client{
+				JID: juliet + "/laptop", State: states[1], Acked: 1, Queue: []pushhost.Element{chat[0]},
+			})
+			w.want("phone")
+		})
+	}
+}
