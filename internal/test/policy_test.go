@@ -294,6 +294,9 @@ func (s *source) node(n ast.Node) bool {
 		if len(n.Args) == 4 { // DurationVar(&o.Field, "flag", 0, "usage")
 			s.flag(n.Args)
 		}
+		if len(n.Args) == 5 && nameOf(n.Fun) == "durationvar" { // the FlagSet comes first
+			s.flag(n.Args[1:])
+		}
 	case *ast.AssignStmt: // if c.Field == 0 { c.Field = value }
 		if len(n.Lhs) == 1 {
 			s.fill(n.Lhs[0], n.Rhs[0])
@@ -702,7 +705,7 @@ func startLogged(t *testing.T, cfg Config) (*Engine, string) {
 func TestNewWarnsOfMissingUnits(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"Policy": {"Expire": 43200}}`:                                "Policy.Expire is 43.2µs",
-		`{"Policy": {"MaxResume": 259200000, "Grace": 30}}`:            "Policy.MaxResume is 259.2ms, Policy.Grace is 30ns",
+		`{"Policy": {"MaxResume": 259200000, "Grace": 30}}`:            "Policy.Grace is 30ns, Policy.MaxResume is 259.2ms",
 		`{"Policy": {"Services": {"a.example": {"Interval": 20000}}}}`: "].Interval is 20µs",
 		`{"StoreTimeout": 30}`:                                         "Config.StoreTimeout is 30ns",
 		`{"Policy": {"Delay": -1, "MinInterval": 1000000}}`:            "",
