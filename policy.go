@@ -34,8 +34,8 @@ import (
 //
 // [Operating a server with push]: https://github.com/xmpp-push/push/blob/main/docs/operators.md#settings
 type Policy struct {
-	// Which push services the server uses, and what they can read.
-
+	// The settings from here to MaxResume are those that operators change.
+	//
 	// AllowedServices lists the domains of the only push services that the
 	// server uses, separated by commas or spaces:
 	//
@@ -106,10 +106,8 @@ type Policy struct {
 	// not called.
 	MaxResume time.Duration
 
-	// Few servers need to change the remaining settings.
-
-	// Which stanzas notify.
-
+	// Few servers need to change the settings from here on.
+	//
 	// SkipPlain suppresses silent wake-ups, which are the notifications for
 	// stanzas of ClassPlain. By default, a hibernated device is woken silently
 	// for some of these stanzas. See
