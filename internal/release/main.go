@@ -309,7 +309,7 @@ func Env(proxy string) []string {
 	if err != nil {
 		usual = []byte("direct")
 	}
-	return append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod",
+	return append(os.Environ(), "GOWORK=off", "GOFLAGS="+os.Getenv("GOFLAGS")+" -mod=mod",
 		"GONOSUMDB=github.com/xmpp-push/*", "GONOPROXY=none", "GOPRIVATE=", "GODEBUG=goindex=0",
 		"GOPROXY=file://"+proxy+","+strings.TrimSpace(string(usual)))
 }

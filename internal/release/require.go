@@ -213,7 +213,7 @@ func cloneAsRemote(dir string) (env []string, err error) {
 	if _, err := git("-C", bare, "update-ref", "refs/heads/main", head); err != nil {
 		return nil, err
 	}
-	return append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod",
+	return append(os.Environ(), "GOWORK=off", "GOFLAGS="+os.Getenv("GOFLAGS")+" -mod=mod",
 		"GOPRIVATE="+address+",github.com/xmpp-push/*",
 		"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://"+bare+".insteadOf",
 		"GIT_CONFIG_VALUE_0=https://"+address), nil
