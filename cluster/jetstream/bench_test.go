@@ -149,6 +149,7 @@ func cpu() time.Duration {
 // drive passes b.N events to t from many goroutines, and reports the latencies.
 func drive(b *testing.B, goroutines int, t func(i int) taker) {
 	b.Helper()
+	benchRun++
 	var next atomic.Int64
 	took := make([][]time.Duration, goroutines)
 	b.ResetTimer()
@@ -180,26 +181,26 @@ func drive(b *testing.B, goroutines int, t func(i int) taker) {
 }
 
 // BenchmarkEvents measures the events per second that a cluster accepts and
-// decides, and the latency of Handle. It also measures a plain Engine. In the
-// mode "full", 512 goroutines pass events as fast as possible. In the mode
-// "wait", 8 goroutines wait for each Decision.
+// decides, and the latency of Handle. It also measures a plain Engine. The
+// callers pass events as fast as possible. With many callers, more events share
+// an append to the log. In the mode "wait", each caller waits for the Decision.
 func BenchmarkEvents(b *testing.B) {
 	b.Run("engine", func(b *testing.B) {
-		e, err := push.New(push.Config{Host: "example.com", Publisher: acceptAll})
+		e, err := push.New(silent)
 		if err != nil {
 			b.Fatal(err)
 		}
 		live(b, func(int) taker { return e })
 		used := cpu()
-		drive(b, 512, func(int) taker { return e })
+		drive(b, 32, func(int) taker { return e })
 		b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "events/s")
 		b.ReportMetric(float64((cpu()-used).Nanoseconds())/1e3/float64(b.N), "cpu-µs/event")
 	})
 	for _, servers := range []int{1, 3} {
 		for _, wait := range []bool{false, true} {
-			mode, goroutines := "full", 512
+			mode, callers := "full", []int{512, 32, 1}
 			if wait {
-				mode, goroutines = "wait", 8
+				mode, callers = "wait", []int{8}
 			}
 			// The function runs once, and uses the cluster for all its
 			// benchmarks.
@@ -207,7 +208,9 @@ func BenchmarkEvents(b *testing.B) {
 				nodes := benchCluster(b, servers, wait, silent)
 				at := func(i int) taker { return nodes[i%servers] }
 				live(b, at)
-				b.Run("events", func(b *testing.B) { measure(b, nodes, goroutines, at) })
+				for _, n := range callers {
+					b.Run(fmt.Sprint("callers=", n), func(b *testing.B) { measure(b, nodes, n, at) })
+				}
 			})
 		}
 	}
@@ -247,8 +250,8 @@ func measure(b *testing.B, nodes []*Node, goroutines int, at func(i int) taker) 
 // BenchmarkRinging measures the events per second that a cluster accepts,
 // decides and publishes, if each event notifies a phone and the Publisher
 // returns at once. In the mode "full", 512 goroutines pass events as fast as
-// possible. In the mode "calm", each node gets 1,100 events per second, and the
-// time from Handle to the publish is reported.
+// possible. In the mode "calm", each node gets 1,100 events per second. In the
+// mode "quiet", the whole cluster gets ten, and in the mode "idle" none.
 func BenchmarkRinging(b *testing.B) {
 	for _, servers := range []int{1, 3} {
 		b.Run(fmt.Sprintf("nodes=%d", servers), func(b *testing.B) {
@@ -277,32 +280,43 @@ func BenchmarkRinging(b *testing.B) {
 			b.Run("full", func(b *testing.B) {
 				r.begin()
 				measure(b, nodes, 512, at)
-				r.end(b)
+				r.end(b, b.N)
 			})
-			b.Run("calm", func(b *testing.B) {
+			b.Run("calm", func(b *testing.B) { r.pace(b, b.N, 1100*servers, at) })
+			b.Run("quiet", func(b *testing.B) { r.pace(b, min(b.N, 100), 10, at) })
+			b.Run("idle", func(b *testing.B) {
 				r.begin()
-				start := time.Now()
-				var wg sync.WaitGroup
-				for i := 0; i < b.N; time.Sleep(time.Millisecond) {
-					for due := int(time.Since(start).Seconds() * 1100 * float64(servers)); i < min(
-						due, b.N); i++ {
-						num := i
-						wg.Go(func() {
-							r.raised(userAccount(num % benchAccounts))
-							if _, err := at(num).Handle(context.Background(),
-								benchEvent(num)); err != nil {
-								b.Error(err)
-							}
-						})
-					}
-				}
-				wg.Wait()
-				r.end(b)
-				b.ReportMetric(float64(r.took[len(r.took)/2].Microseconds()), "p50-µs")
-				b.ReportMetric(float64(r.took[len(r.took)*99/100].Microseconds()), "p99-µs")
+				time.Sleep(time.Duration(min(b.N, 10)) * time.Second)
+				r.reportLoad(b)
 			})
 		})
 	}
+}
+
+// pace raises events at a fixed rate per second, and reports the time from
+// Handle to the publish.
+func (r *rings) pace(b *testing.B, events, rate int, at func(i int) taker) {
+	r.begin()
+	var wg sync.WaitGroup
+	for i := range events {
+		time.Sleep(time.Until(r.began.Add(time.Duration(i) * time.Second / time.Duration(rate))))
+		wg.Go(func() {
+			r.raised(userAccount(i % benchAccounts))
+			if _, err := at(i).Handle(context.Background(), benchEvent(i)); err != nil {
+				b.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	r.end(b, events)
+	r.reportLoad(b)
+	b.ReportMetric(float64(r.took[len(r.took)/2].Microseconds()), "p50-µs")
+	b.ReportMetric(float64(r.took[len(r.took)*99/100].Microseconds()), "p99-µs")
+}
+
+// reportLoad reports how much of one core was used since begin.
+func (r *rings) reportLoad(b *testing.B) {
+	b.ReportMetric(100*(cpu()-r.used).Seconds()/time.Since(r.began).Seconds(), "%core")
 }
 
 // rings is a Publisher that counts the events of its notifications, and
@@ -355,11 +369,11 @@ func (r *rings) wait(b *testing.B, want int) {
 	}
 }
 
-func (r *rings) end(b *testing.B) {
+func (r *rings) end(b *testing.B, events int) {
 	b.Helper()
-	r.wait(b, b.N)
-	b.ReportMetric(float64(b.N)/time.Since(r.began).Seconds(), "rung/s")
-	b.ReportMetric(float64((cpu()-r.used).Nanoseconds())/1e3/float64(b.N), "cpu-µs/rung")
+	r.wait(b, events)
+	b.ReportMetric(float64(events)/time.Since(r.began).Seconds(), "rung/s")
+	b.ReportMetric(float64((cpu()-r.used).Nanoseconds())/1e3/float64(events), "cpu-µs/rung")
 	slices.Sort(r.took)
 }
 
