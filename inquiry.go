@@ -45,7 +45,7 @@ type cause struct {
 // read sets c, which must be zero, to describe ev. It reports whether ev is of
 // a kind that can notify devices.
 func (c *cause) read(ev Event) bool {
-	switch e := ev.(type) {
+	switch e := upToDate(ev).(type) {
 	case AckDelayed:
 		c.setSession(onAckDelayed, e.Session)
 		c.many = e.Stanzas
@@ -67,9 +67,6 @@ func (c *cause) read(ev Event) bool {
 	case RoomMessage:
 		c.trigger = onGroupchat
 		c.joined = e.Joined
-		c.setStanza(&e.Stanza)
-	case Groupchat:
-		c.trigger = onGroupchat
 		c.setStanza(&e.Stanza)
 	case Ping:
 		c.trigger = onPing

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/trace"
 )
 
 // again decides each event of a scenario twice more, with accounts that are
@@ -35,7 +36,7 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 		require.Equal(s.t, fmt.Sprintf("%+v", want.Drops), fmt.Sprintf("%+v", got.Drops), what)
 	}
 	return func(d *Decision) {
-		stanzas := stanzasOf(ev)
+		stanzas := trace.Stanzas(ev)
 		places := map[int]bool{}
 		for _, c := range d.Answers.Chats {
 			require.NotEmpty(s.t, c.Chat)
@@ -63,22 +64,4 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 		}
 		decide(f, "replay with all information of the host", d)
 	}
-}
-
-func stanzasOf(ev Event) []Stanza {
-	switch e := ev.(type) {
-	case AckDelayed:
-		return e.Stanzas
-	case HibernationStart:
-		return e.Stanzas
-	case StanzaQueued:
-		return []Stanza{e.Stanza}
-	case ArchiveAdded:
-		return []Stanza{e.Stanza}
-	case Offline:
-		return []Stanza{e.Stanza}
-	case Groupchat:
-		return []Stanza{e.Stanza}
-	}
-	return nil
 }
