@@ -823,7 +823,7 @@ func (r *registration) ensureMissing() *missingEvents {
 // or that it has now raised this event (see Account.Overdue).
 func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 	r := j.r
-	awaitsQueue := n.reason == ReasonHibernated && j.a.isHibernated(r)
+	awaitsQueue := n.reason == ReasonHibernated && j.a.hibernatedSession(r) != nil
 	concernsDevice := j.session == nil || j.fromBoundSession
 	// An overdue stanza must leave the list, whatever the rules decide.
 	// Otherwise its event would be raised again without end.
@@ -931,12 +931,6 @@ func (r *registration) clearMissing() {
 // hasMissing reports whether r.missing contains any stanzas.
 func (r *registration) hasMissing() bool { return r.missing != nil && len(r.missing.stanzas) > 0 }
 
-// isHibernated reports whether the session bound to r is hibernated.
-func (a *Account) isHibernated(r *registration) bool {
-	_, hibernated := a.sessionState(r)
-	return hibernated
-}
-
 // hasMissingIn reports whether the missingEvents of any registration contain a
 // stanza of the given chat.
 func (a *Account) hasMissingIn(chat string) bool {
@@ -1033,10 +1027,8 @@ func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 
 // missingEvent returns the event that notifies r of a stanza in r.missing.
 func (a *Account) missingEvent(r *registration, st *Stanza) Event {
-	for _, s := range a.sessions {
-		if s.bound == r && s.hibernated() {
-			return StanzaQueued{Session: SessionID{a.name, s.id}, Stanza: *st}
-		}
+	if s := a.hibernatedSession(r); s != nil {
+		return StanzaQueued{Session: SessionID{a.name, s.id}, Stanza: *st}
 	}
 	// The session has ended, and the device has no other session.
 	return ArchiveAdded{Account: a.name, Stanza: *st}

@@ -239,8 +239,7 @@ func (a *Account) notifiedOfCall(st *Stanza, r *registration) bool {
 func (a *Account) endCall(st *Stanza, r *registration, fromBoundSession bool, now time.Time,
 	e *Effects) (ringing, receivesEnd bool) {
 	byUser := addr.Bare(st.From) == a.jid()
-	connected, _ := a.sessionState(r)
-	receivesEnd = connected && !fromBoundSession
+	receivesEnd = a.isConnected(r) && !fromBoundSession
 	wasPending := false
 	for n := range a.endedCallEntries(st) {
 		c := r.notified.Find(n.hash)

@@ -574,7 +574,7 @@ func (en *entry) hasHistory(now time.Time) bool {
 	// session ends, the host stores the queue or delivers it elsewhere.
 	hibernated := slices.ContainsFunc(en.sessions, (*session).hibernated)
 	for _, r := range en.regs {
-		if connected, _ := en.sessionState(r); connected || hibernated || justEnded {
+		if en.isConnected(r) || hibernated || justEnded {
 			if r.waitsForObsolete() {
 				return true
 			}

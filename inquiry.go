@@ -190,10 +190,13 @@ func (q *inquiry) findBinding() {
 
 // findSessions finds out which sessions the device has.
 func (q *inquiry) findSessions() {
-	q.connected, q.hibernated = q.a.sessionState(q.r)
-	// The device may have enabled another registration since.
-	if !q.connected && !q.hibernated && q.r.Client != "" {
-		q.connected, q.hibernated = q.a.movedSessionState(q.r)
+	bound := q.a.boundSession(q.r)
+	for _, s := range q.a.sessions {
+		// The device may have enabled another registration since. It is then
+		// notified through that one, unless errors have disabled it.
+		if s == bound || bound == nil && s.hasMovedFrom(q.r) {
+			q.addSession(s)
+		}
 	}
 	if slices.Contains(q.f.Elsewhere, q.r.Key) {
 		q.connected = true
@@ -207,9 +210,22 @@ func (q *inquiry) findSessions() {
 // findSessionsInRoom finds out which sessions the device has in a room. The
 // argument joined is RoomMessage.Joined.
 func (q *inquiry) findSessionsInRoom(joined []string) {
-	q.connected, q.hibernated = q.a.roomSessionState(q.r, joined)
+	for _, s := range q.a.sessions {
+		if (s.bound == q.r || s.hasMovedFrom(q.r)) && slices.Contains(joined, s.id) {
+			q.addSession(s)
+		}
+	}
 	// A session on another node has taken the place of the hibernated one.
 	if q.hibernated && slices.Contains(q.f.Elsewhere, q.r.Key) {
+		q.connected = true
+	}
+}
+
+// addSession records that the device has the session s.
+func (q *inquiry) addSession(s *session) {
+	if s.hibernated() {
+		q.hibernated = true
+	} else {
 		q.connected = true
 	}
 }

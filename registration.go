@@ -431,15 +431,15 @@ func (a *Account) inherit(r *registration, e *Effects) {
 // moveSessions gives the sessions of a registration to another one with the
 // same endpoint. A session that is already bound to that one stays so.
 func (a *Account) moveSessions(from, to *registration) {
-	connected, hibernated := a.sessionState(to)
 	for _, s := range a.sessions {
 		if s.claims(from.Key) {
 			s.claim = &to.Key
 		}
-		if s.bound == from && !connected && !hibernated {
+	}
+	if s := a.boundSession(from); s != nil {
+		s.bound = nil
+		if a.boundSession(to) == nil {
 			s.bound = to
-		} else if s.bound == from {
-			s.bound = nil
 		}
 	}
 }

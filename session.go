@@ -551,20 +551,17 @@ func (a *Account) SetClaimNumber(session string, n uint32) {
 // If s was bound to another registration before, bind calls rebind for that
 // registration.
 func (a *Account) bind(s *session, r *registration, e *Effects) {
-	previous := s.bound
-	s.bound = r
-	s.claim = &r.Key
-	s.claimSeq = a.nextClaimSeq()
-	s.onLoad.bind = false
-	for _, o := range a.sessions {
-		if o == s || o.bound != r {
-			continue
-		}
+	if o := a.boundSession(r); o != nil && o != s {
 		o.bound = nil
 		e.addUnbound(r.Key, o, ReasonNewerSession)
 		a.endExtension(o, ReasonNewerSession, e)
 		r.drop(r.pace.takeSession(o, ReasonNewerSession), ReasonNewerSession, "", e)
 	}
+	previous := s.bound
+	s.bound = r
+	s.claim = &r.Key
+	s.claimSeq = a.nextClaimSeq()
+	s.onLoad.bind = false
 	if previous != nil {
 		a.rebind(previous, s, e)
 	}
@@ -719,13 +716,11 @@ func (a *Account) resolveClaim(s *session, e *Effects) {
 // bindNewestClaim binds the newest of the sessions that have waited for r to be
 // read, unless a session that is at least as new is already bound to r.
 func (a *Account) bindNewestClaim(r *registration, now time.Time, e *Effects) {
-	var newest, current *session
+	current := a.boundSession(r)
+	var newest *session
 	for _, s := range a.sessions {
-		switch {
-		case s.bound == r:
-			current = s
-		case !s.onLoad.bind || !s.claims(r.Key):
-		case newest == nil || s.claimSeq >= newest.claimSeq:
+		waits := s != current && s.onLoad.bind && s.claims(r.Key)
+		if waits && (newest == nil || s.claimSeq >= newest.claimSeq) {
 			newest = s
 		}
 	}
@@ -749,34 +744,28 @@ func (a *Account) bindNewestClaim(r *registration, now time.Time, e *Effects) {
 	}
 }
 
-// isConnected reports whether the session bound to r is connected.
-func (a *Account) isConnected(r *registration) bool {
-	connected, _ := a.sessionState(r)
-	return connected
-}
-
-// sessionState reports whether the session bound to r is connected, and whether
-// it is hibernated. If no session is bound to r, both results are false.
-func (a *Account) sessionState(r *registration) (connected, hibernated bool) {
+// boundSession returns the session that is bound to r, or nil.
+func (a *Account) boundSession(r *registration) *session {
 	for _, s := range a.sessions {
 		if s.bound == r {
-			return !s.hibernated(), s.hibernated()
+			return s
 		}
 	}
-	return false, false
+	return nil
 }
 
-// roomSessionState reports whether r's device has a connected session that has
-// joined a room, and whether it has a hibernated one. The argument joined
-// contains the IDs of the sessions that have joined the room.
-func (a *Account) roomSessionState(r *registration, joined []string) (connected, hibernated bool) {
-	for _, s := range a.sessions {
-		if (s.bound == r || s.hasMovedFrom(r)) && slices.Contains(joined, s.id) {
-			connected = connected || !s.hibernated()
-			hibernated = hibernated || s.hibernated()
-		}
+// isConnected reports whether the session bound to r is connected.
+func (a *Account) isConnected(r *registration) bool {
+	s := a.boundSession(r)
+	return s != nil && !s.hibernated()
+}
+
+// hibernatedSession returns the session bound to r if it is hibernated, or nil.
+func (a *Account) hibernatedSession(r *registration) *session {
+	if s := a.boundSession(r); s != nil && s.hibernated() {
+		return s
 	}
-	return connected, hibernated
+	return nil
 }
 
 // hasMovedFrom reports whether the session's device now uses another
@@ -793,27 +782,7 @@ func (s *session) hasMovedFrom(r *registration) bool {
 // the same push service. The client ID is the evidence for that, unless another
 // session is bound to r: a device that was set up from a backup has the same ID.
 func (a *Account) canStandIn(r *registration, s *session) bool {
-	if s == nil || s.bound == r || !s.hasMovedFrom(r) {
-		return false
-	}
-	return !slices.ContainsFunc(a.sessions, func(o *session) bool { return o.bound == r })
-}
-
-// movedSessionState is used if no session is bound to r. The device of r may
-// now use another registration at the same push service. It is then notified
-// through that registration, and not through r.
-//
-// The results report whether the device has a connected session, and whether it
-// has a hibernated one. If errors have disabled the other registration, both
-// results are false, and the device is notified through r again.
-func (a *Account) movedSessionState(r *registration) (connected, hibernated bool) {
-	for _, s := range a.sessions {
-		if s.hasMovedFrom(r) {
-			connected = connected || !s.hibernated()
-			hibernated = hibernated || s.hibernated()
-		}
-	}
-	return connected, hibernated
+	return s != nil && s.hasMovedFrom(r) && a.boundSession(r) == nil
 }
 
 func (e *Effects) addChange(k Key, kind ChangeKind, reason Reason, detail string) {
@@ -938,15 +907,11 @@ func (a *Account) withdrawExtensionIfNotified(id string, d *Decision) {
 // see it offline, and their clients would no longer offer to call it
 // (snikket-ios issue 206).
 func (a *Account) withdrawExtension(r *registration, reason Reason, e *Effects) {
-	for _, s := range a.sessions {
-		if s.bound != r {
-			continue
-		}
-		staysExtended := reason == ReasonWoken && (s.inRoom || r.showsContent())
-		if !staysExtended {
-			a.endExtension(s, reason, e)
-		}
+	s := a.boundSession(r)
+	if s == nil || reason == ReasonWoken && (s.inRoom || r.showsContent()) {
+		return
 	}
+	a.endExtension(s, reason, e)
 }
 
 // showsContent reports whether r's client has asked for notifications that
