@@ -1,10 +1,8 @@
 package seen
 
 import (
-	"crypto/rand"
-	"encoding/binary"
 	"math/bits"
-	"sync"
+	"math/rand/v2"
 )
 
 // This package stores a hash of each stanza's ID instead of the ID. The hash
@@ -16,30 +14,9 @@ import (
 // Key is the key for the hashes of an account. The zero Key is not valid.
 type Key [2]uint64
 
-// randomBytes contains random bytes for the next keys. They are read from the
-// system in large blocks, because each read is slow.
-var randomBytes struct {
-	mu     sync.Mutex
-	block  [1024]byte
-	unused []byte // the part of block that has not been used
-}
-
-// NewKey returns a random key.
-func NewKey() (k Key) {
-	randomBytes.mu.Lock()
-	defer randomBytes.mu.Unlock()
-	for k == (Key{}) {
-		if len(randomBytes.unused) == 0 {
-			_, _ = rand.Read(randomBytes.block[:]) // never fails
-			randomBytes.unused = randomBytes.block[:]
-		}
-		b := randomBytes.unused[:16]
-		k = Key{binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:])}
-		clear(b)
-		randomBytes.unused = randomBytes.unused[16:]
-	}
-	return k
-}
+// NewKey returns a random key. The functions of math/rand/v2 use ChaCha8 with a
+// seed from the system, like the hashes of maps, and need no system call.
+func NewKey() Key { return Key{rand.Uint64() | 1, rand.Uint64()} }
 
 // Hash returns the hash of an ID. The flags of the result are zero, and at
 // least one other bit is set.
