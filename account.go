@@ -475,8 +475,10 @@ func (e *Effects) addDrop(d Drop) {
 // r.notified is limited. When it is full, its oldest stanza is forgotten and no
 // longer counts as unread. The new entry replaces an earlier one of the stanza.
 func (r *registration) remember(hash uint64, now time.Time, p *Policy) {
-	r.uncount(hash &^ seen.Flags)
-	r.notified.Forget(hash &^ seen.Flags)
+	if h := hash &^ seen.Flags; r.notified.Has(h) {
+		r.uncount(h)
+		r.notified.Forget(h)
+	}
 	if r.notified.Add(hash, now, p.Remember).Hash&seen.Counts != 0 {
 		r.unread--
 	}
@@ -578,8 +580,7 @@ func (a *Account) flush(now time.Time, o flushOptions) {
 	for _, r := range a.regs {
 		if o.refused || !r.pace.backsOff(now) {
 			r.pace.sendAt = toInstant(now)
-			r.pace.pausedUntil = 0
-			r.pace.retryAt = 0
+			r.pace.endBackoff()
 		}
 		r.pace.ignoreQuiet = o.quiet && len(r.pace.waiting) > 0
 		if r.hasMissing() {

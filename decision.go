@@ -307,12 +307,10 @@ func (a *Answers) None() bool {
 // reset empties a so that it can be reused.
 func (a *Answers) reset() {
 	a.Elsewhere = nil
-	if len(a.Chats)+len(a.Vetoes) > 0 {
-		clear(a.Chats)
-		clear(a.Vetoes)
-		a.Chats = a.Chats[:0]
-		a.Vetoes = a.Vetoes[:0]
-	}
+	clear(a.Chats)
+	clear(a.Vetoes)
+	a.Chats = a.Chats[:0]
+	a.Vetoes = a.Vetoes[:0]
 }
 
 // clone returns a deep copy.

@@ -761,22 +761,8 @@ func (p *pacer) markMissed(now time.Time, policy *Policy, match func(pendingStan
 // takeImportant removes the important stanzas from the waiting notification and
 // returns them. It is used if a call is sent in the quiet time of the device.
 // The important stanzas then continue to wait.
-func (p *pacer) takeImportant() (kept []batch) {
-	for i := 0; i < len(p.waiting); {
-		b := &p.waiting[i]
-		if b.latest[ClassImportant] == 0 {
-			i++
-			continue
-		}
-		if b.latest[ClassPlain] == 0 && b.latest[ClassUrgent] == 0 {
-			kept = append(kept, *b)
-			p.waiting = slices.Delete(p.waiting, i, i+1)
-			continue
-		}
-		kept = append(kept, b.takeImportant())
-		i++
-	}
-	return kept
+func (p *pacer) takeImportant() []batch {
+	return takeStanzas(&p.waiting, (*batch).takeImportant)
 }
 
 // takeExpired removes expired stanzas from the waiting notification and returns
@@ -902,19 +888,13 @@ func takeBatches(batches *[]batch, match func(batch) bool) (removed []batch) {
 func (p *pacer) takeWaiting(reason Reason) []batch {
 	removed := p.waiting
 	p.waiting = nil
-	p.cancelRetries(reason)
-	p.resetIfIdle()
-	return removed
-}
-
-// cancelRetries ensures that the stanzas in flight are not sent again if the
-// publish fails. They are then dropped with the given reason.
-func (p *pacer) cancelRetries(reason Reason) {
 	for i := range p.flight {
 		if f := &p.flight[i]; !f.noRetry {
 			f.cancel(reason)
 		}
 	}
+	p.resetIfIdle()
+	return removed
 }
 
 // takeAll removes all stanzas that are waiting or in flight, and returns them.

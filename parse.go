@@ -5,6 +5,7 @@ import (
 	"encoding/xml"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/xmpp-push/push/internal/addr"
@@ -358,10 +359,8 @@ func kindOf(r *stanzaxml.Reader) Kind { return Kind(message.KindOf(r)) }
 
 // messageTypeOf returns the MessageType for a type attribute.
 func messageTypeOf(s string) MessageType {
-	for i, t := range messageTypes {
-		if s == t {
-			return MessageType(i)
-		}
+	if i := slices.Index(messageTypes, s); i >= 0 {
+		return MessageType(i)
 	}
 	return MessageNormal
 }
@@ -614,10 +613,9 @@ func (c Content) Class() Class {
 }
 
 // Features is only for an adapter with an XML parser of its own. It holds the
-// properties of a stanza that determine its Content and its Class. A host that
-// has its own parser fills in the fields. For a carbon copy, all fields except
-// Carbon describe the message that the copy contains. A copy that is not from
-// the account is an ordinary message (XEP-0280 §11).
+// properties of a stanza that determine its Content and its Class. For a carbon
+// copy, all fields except Carbon describe the message that the copy contains. A
+// copy that is not from the account is an ordinary message (XEP-0280 §11).
 type Features struct {
 	// Kind says whether the stanza is a message, a presence or an IQ.
 	Kind Kind

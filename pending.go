@@ -320,13 +320,13 @@ func (b *batch) takeImportant() batch {
 // The function match must not select stanzas that came without an ID, because
 // several of them can share an entry.
 func (b *batch) removeStanzas(classes classSet, match func(pendingStanza) bool) batch {
-	removed, kept := b.selectStanzas(classes, match)
+	removed := b.selectStanzas(classes, match)
 	if removed.isEmpty() {
 		return removed
 	}
-	if removed.stanzas != nil {
-		b.stanzas = kept
-	}
+	b.stanzas = slices.DeleteFunc(b.stanzas, func(n pendingStanza) bool {
+		return classes[n.class()] || match(n)
+	})
 	b.wakes = b.wakes && !removed.wakes
 	for c := range b.count {
 		b.count[c] -= removed.count[c]
@@ -347,21 +347,13 @@ func (b *batch) removeStanzas(classes classSet, match func(pendingStanza) bool) 
 }
 
 // selectStanzas returns the stanzas that removeStanzas removes, without
-// changing b. If there are any, kept contains the other stanzas.
-func (b *batch) selectStanzas(
-	classes classSet, match func(pendingStanza) bool,
-) (selected batch, kept []pendingStanza) {
-	selected = batch{session: b.session, since: b.since, wakes: b.wakes && classes[ClassPlain]}
-	for i, n := range b.stanzas {
+// changing b.
+func (b *batch) selectStanzas(classes classSet, match func(pendingStanza) bool) batch {
+	selected := batch{session: b.session, since: b.since, wakes: b.wakes && classes[ClassPlain]}
+	for _, n := range b.stanzas {
 		c := n.class()
 		if !classes[c] && !match(n) {
-			if selected.stanzas != nil {
-				kept = append(kept, n)
-			}
 			continue
-		}
-		if selected.stanzas == nil {
-			kept = append(kept, b.stanzas[:i]...)
 		}
 		selected.stanzas = append(selected.stanzas, n)
 		selected.count[c]++
@@ -373,7 +365,7 @@ func (b *batch) selectStanzas(
 			selected.latest[c] = b.latest[c]
 		}
 	}
-	return selected, kept
+	return selected
 }
 
 // countWithoutID returns the number of stanzas of class c that came without an

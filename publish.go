@@ -564,13 +564,9 @@ func (r *registration) flightDrop(reason Reason, detail string) Drop {
 // any other error, it is not tried again. If such errors continue for long,
 // they disable the registration.
 func (a *Account) classifyPush2(r *registration, reply Reply, now time.Time) Outcome {
-	switch {
-	case !reply.NotBefore.IsZero():
-		return OutcomePostponed
-	case reply.Vetoed != "":
-		return OutcomeDropped
-	case reply.OK():
-		return OutcomeAccepted
+	switch o := reply.Classify(); {
+	case o == OutcomePostponed, o == OutcomeDropped, o == OutcomeAccepted:
+		return o
 	case reply.Missing, reply.Type == "wait" && (reply.isPartial() || !a.failedForLong(r, now)):
 		return OutcomeTransient
 	}

@@ -384,8 +384,7 @@ func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
 	r := a.put(n)
 	a.inherit(r, &d.Effects)
 	if r.pace.wasRefused() { // the client may have corrected the cause of the refusal
-		r.pace.pausedUntil = 0
-		r.pace.retryAt = 0
+		r.pace.endBackoff()
 	}
 	if s := a.session(e.Session.ID); s != nil {
 		change.Session = s.id
@@ -540,7 +539,7 @@ func (a *Account) mayRetry(r *registration, now time.Time) bool {
 		return true
 	}
 	pause := a.policy.RetryDisabled
-	lastTry := time.Unix(int64(r.retriedAt), 0)
+	lastTry := fromSeconds(r.retriedAt)
 	return pause > 0 && now.Sub(r.health().Disabled) >= pause && now.Sub(lastTry) >= pause
 }
 

@@ -382,6 +382,14 @@ func (c *codec) entry(index int, present bool, subindex ...int) bool {
 	return (present || c.reading) && c.indexes(index, subindex)
 }
 
+// flag codes a variable as an entry without content, which is present if the
+// variable is true.
+func (c *codec) flag(v *bool, index int, subindex ...int) {
+	if c.entry(index, *v, subindex...) && c.reading {
+		*v = true
+	}
+}
+
 // indexes implements entry, which is short enough to be inlined.
 func (c *codec) indexes(index int, subindex []int) (present bool) {
 	var buf [2 * binary.MaxVarintLen64]byte

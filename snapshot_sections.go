@@ -171,9 +171,7 @@ func codeNormalTimeouts(c *codec, a *Account) {
 // codeInRoom codes the field inRoom of each session.
 func codeInRoom(c *codec, a *Account) {
 	for i, s := range a.sessions {
-		if c.entry(i, s.inRoom) && c.reading {
-			s.inRoom = true
-		}
+		c.flag(&s.inRoom, i)
 	}
 }
 
@@ -193,7 +191,7 @@ func codeStates(c *codec, a *Account) {
 		disabled := toInstant(r.health().Disabled)
 		var lastError instant
 		if p.lastError != 0 {
-			lastError = toInstant(time.Unix(int64(p.lastError), 0))
+			lastError = toInstant(fromSeconds(p.lastError))
 		}
 		wasNotified := r.unread != 0 || r.notified.Len() > 0 || p.pausedUntil != 0
 		hasFailed := disabled != 0 || lastError != 0 || r.retriedAt != 0
@@ -219,7 +217,7 @@ func codeStates(c *codec, a *Account) {
 			p.hasBadge = r.unread > 0
 			r.setHealth(Health{Disabled: disabled.time()})
 			if lastError != 0 {
-				p.lastError = uint32(max(lastError.time().Unix(), 1))
+				p.lastError = toSeconds(lastError.time())
 			}
 		}
 	}
@@ -392,9 +390,7 @@ func codeArrivalTimes(c *codec, a *Account) {
 // once.
 func codeDelays(c *codec, a *Account) {
 	for i, s := range a.sessions {
-		if c.entry(2*i, s.dnd) && c.reading {
-			s.dnd = true
-		}
+		c.flag(&s.dnd, 2*i)
 	}
 	for i, r := range a.regs {
 		p := &r.pace
@@ -427,9 +423,7 @@ func codeDelays(c *codec, a *Account) {
 // section, the notification waits until the quiet time of the device has ended.
 func codeIgnoreQuiet(c *codec, a *Account) {
 	for i, r := range a.regs {
-		if c.entry(i, r.pace.ignoreQuiet) && c.reading {
-			r.pace.ignoreQuiet = true
-		}
+		c.flag(&r.pace.ignoreQuiet, i)
 	}
 }
 
@@ -631,9 +625,7 @@ func codeRejected(c *codec, a *Account) {
 	for i, r := range a.regs {
 		j := 0
 		for s := range r.notified.All() {
-			if c.entry(i, s.Rejected, j) && c.reading {
-				s.Rejected = true
-			}
+			c.flag(&s.Rejected, i, j)
 			j++
 		}
 	}
@@ -704,10 +696,8 @@ func codeMissingStanza(c *codec, a *Account, r *registration, i int) {
 		return // a newer version has written it
 	}
 	s.fingerprint = a.fingerprint(&s.Stanza, a.hash(s.ID))
-	if r.missing == nil {
-		r.missing = missingPool.Get().(*missingEvents)
-	}
-	r.missing.stanzas = append(r.missing.stanzas, s)
+	m := r.ensureMissing()
+	m.stanzas = append(m.stanzas, s)
 }
 
 // codeQueuedEarly codes missingEvents.queuedEarly. Without this section, a
@@ -718,10 +708,7 @@ func codeQueuedEarly(c *codec, a *Account) {
 		if !c.entry(i, r.missing != nil && r.missing.queuedEarlyAt != 0) {
 			continue
 		}
-		if r.missing == nil {
-			r.missing = missingPool.Get().(*missingEvents)
-		}
-		c.instant(&r.missing.queuedEarlyAt)
+		c.instant(&r.ensureMissing().queuedEarlyAt)
 		for j := range r.missing.queuedEarly {
 			f := &r.missing.queuedEarly[j]
 			c.uint32(&f.id, &f.message, &f.from)

@@ -82,9 +82,7 @@ func EncryptPadded(dst, public, auth, plain []byte, size int) ([]byte, error) {
 		return dst, err
 	}
 	var salt [saltBytes]byte
-	if _, err := rand.Read(salt[:]); err != nil {
-		return dst, err
-	}
+	_, _ = rand.Read(salt[:]) // never fails
 	return seal(dst, public, auth, plain, min(size, MaxPlain), own, salt[:])
 }
 
@@ -118,15 +116,11 @@ func seal(
 		return dst, err
 	}
 	// Derive the encryption key and the nonce (RFC 8188 §2.2, §2.3).
-	prk, err := hkdf.Extract(sha256.New, secret, salt)
+	key, err := hkdf.Key(sha256.New, secret, salt, "Content-Encoding: aes128gcm\x00", 16)
 	if err != nil {
 		return dst, err
 	}
-	key, err := hkdf.Expand(sha256.New, prk, "Content-Encoding: aes128gcm\x00", 16)
-	if err != nil {
-		return dst, err
-	}
-	nonce, err := hkdf.Expand(sha256.New, prk, "Content-Encoding: nonce\x00", 12)
+	nonce, err := hkdf.Key(sha256.New, secret, salt, "Content-Encoding: nonce\x00", 12)
 	if err != nil {
 		return dst, err
 	}
