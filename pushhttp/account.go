@@ -191,6 +191,7 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 		return
 	}
 	v.sought, v.wrong = a.nearest(a.messages, v.Filter.at)
+	v.enable = p.failedEnable(r.Context(), func(l *line) bool { return l.account.name == name })
 	v.addDevices(a, name)
 	v.addList(a)
 	a.summary(&v)
@@ -202,7 +203,6 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 func (v *accountPage) addDevices(a *accountInfo, name string) {
 	v.Owner = a.owner
 	v.Refused = a.refusedServices()
-	v.enable = a.failedEnable(func(l *line) bool { return l.account.name == name })
 	v.Unavailable = a.isUnavailable()
 	v.Deferred = a.status.Deferred
 	v.Devices = a.devices(v.Unavailable)
@@ -248,7 +248,7 @@ func (v *accountPage) addList(a *accountInfo) {
 
 // unkept returns a sentence that says when the history of an account starts, if
 // it starts after the given time. Otherwise it returns nil.
-func (p *Handler) unkept(name string, at time.Time) (s sentence) {
+func (p *Handler) unkept(name string, at time.Time) sentence {
 	if p.cfg.History == nil || at.IsZero() {
 		return nil
 	}
@@ -256,15 +256,12 @@ func (p *Handler) unkept(name string, at time.Time) (s sentence) {
 	if !at.Before(since) {
 		return nil
 	}
-	s.add("*These pages show nothing from before* %v", since)
+	why := "because older entries were deleted"
 	if start {
-		s.say(", when this server was started")
-	} else {
-		s.say(", because older entries were deleted")
+		why = "when this server was started"
 	}
-	s.say(". For earlier times, look at the server’s log. " +
-		"If the server makes recordings, the command pushreplay shows these pages for them.")
-	return s
+	return phrase("*These pages show nothing from before* %v, "+why+". For earlier times, "+
+		"look at the server’s log, or open a recording with pushreplay.", since)
 }
 
 // Here returns the page's address with a changed query.
@@ -483,7 +480,8 @@ func (v *accountPage) headlines(missed bool) {
 		head := "*This server has switched off " + plural(len(limited), "device") + "* since %v"
 		v.Heads = slices.Insert(v.Heads, 0, phrase(head, since))
 		v.Told.then("The user has more devices than this server allows " +
-			"(Policy.MaxRegistrations). To switch a device on again, open its app. " + notified + ".")
+			"(Policy.MaxRegistrations). To switch a device on again, open its app. " +
+			notified + ".")
 	}
 	if v.Deferred > 0 {
 		v.Told.then(plural(v.Deferred, "event is", "events are") +

@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -118,7 +119,7 @@ func (h *History) CommandFailed(account, service string, cause error) {
 // failedEnable returns the latest line of the kind isFailedEnable after which
 // its account has not enabled push, or nil. The argument wanted selects the
 // lines. The result is a copy, prepared for the pages.
-func (p *Handler) failedEnable(wanted func(*line) bool) (found *line) {
+func (p *Handler) failedEnable(ctx context.Context, wanted func(*line) bool) (found *line) {
 	if p.cfg.History == nil {
 		return nil
 	}
@@ -136,7 +137,19 @@ func (p *Handler) failedEnable(wanted func(*line) bool) (found *line) {
 		}
 		return found == nil
 	})
-	if found != nil && p.cfg.Pseudonyms {
+	if found == nil {
+		return nil
+	}
+	// In a cluster, only the history of the owner has the later enable.
+	if p.ownerOf(found.account.name) != "" {
+		st, _ := p.cfg.Engine.Inspect(ctx, found.account.name) // if it fails, assume no enable
+		for _, r := range st.Registrations {
+			if r.Enabled.After(found.at()) {
+				return nil
+			}
+		}
+	}
+	if p.cfg.Pseudonyms {
 		p.hideLine(found)
 	}
 	return found

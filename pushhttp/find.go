@@ -52,7 +52,8 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 	if strings.Contains(what, " ") {
 		advice = "Write a time like this: juliet@example.com 14:02, or 2026-01-31 14:02."
 	}
-	text := "Nothing is known" + p.node() + " about “" + visible(words.Abbreviate(what, 200)) + "”. " + advice
+	text := "Nothing is known" + p.node() + " about “" +
+		visible(words.Abbreviate(what, 200)) + "”. " + advice
 	p.notFound(w, r, operator, text, p.similarNames(what)...)
 }
 

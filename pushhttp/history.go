@@ -558,7 +558,7 @@ type line struct {
 	outcome push.Outcome
 	change  push.ChangeKind
 	done    bool // publish: there is a reply
-	// parts is Reply.Accepted of a publish, and carried the number of its parts.
+	// parts is Reply.Accepted of a publish. carried is its number of parts.
 	parts   [len(push.Reply{}.Accepted)]bool
 	carried uint8
 	// operator is set if an operator switched the device off. The operator's

@@ -382,7 +382,7 @@ func (p *Handler) allWell(ctx context.Context, v *overviewPage, now *current) (t
 	failed = p.stillRegistered(ctx, failed)
 	mendable := slices.IndexFunc(failed, failedDevice.needsOperator)
 	failing := max(off.failing, len(failed))
-	enable := p.failedEnable(func(l *line) bool { return v.Now.Sub(l.at()) < aDay })
+	enable := p.failedEnable(ctx, func(l *line) bool { return v.Now.Sub(l.at()) < aDay })
 	switch {
 	case mendable >= 0:
 		t = p.failedTrouble(failed[mendable])

@@ -55,8 +55,7 @@ func (p *Handler) service(w http.ResponseWriter, r *http.Request, operator strin
 		}
 	}
 	if s == nil {
-		p.notFound(w, r, operator, "This server does not know a push service with this name. "+
-			"It has sent nothing to it lately.")
+		p.notFound(w, r, operator, "This server has not used such a push service lately.")
 		return
 	}
 	v.Service = *s
@@ -418,8 +417,7 @@ func (v *serviceView) explain(all []serviceView) (s sentence) {
 			return o.Service != v.Service && o.Accepted > 0
 		})
 		if othersAnswer {
-			s.then("Other push services answer, so this server’s own connection works. " +
-				"The problem is at this push service, or on the way to it.")
+			s.then("Other push services answer, so the problem is at this one, or on the way.")
 		} else if v.failure.said == "" {
 			s.then("No other push service has answered lately. " +
 				"Check this server’s own connection first.")

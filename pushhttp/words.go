@@ -244,8 +244,8 @@ var reasonWords = map[push.Reason]word{
 	},
 	push.ReasonLoud: {
 		mark: MarkMuted,
-		text: "This update shows the user nothing new, but the push service would alert the " +
-			"user for it. So {device} gets it the next time it connects.",
+		text: "This update is no news, but the push service would alert the user. " +
+			"So {device} gets it when it connects.",
 	},
 	push.ReasonPersonalEvent: {
 		mark: MarkMuted,
@@ -254,8 +254,7 @@ var reasonWords = map[push.Reason]word{
 	},
 	push.ReasonPush: {
 		mark: MarkMuted,
-		text: "This is a notification that another server sent to the user as if to a push " +
-			"service. {device} is not notified of it.",
+		text: "Another server took the user for a push service. {device} is not notified.",
 	},
 	push.ReasonServiceIsUser: {
 		mark: MarkMuted,
@@ -323,7 +322,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonProbablyRang: {
 		mark: MarkMuted,
 		text: "The call was sent to {device} without an answer, but has probably made it ring. " +
-			"It is not sent again, because the app would then decline the call.",
+			"Sending it again would make the app decline it.",
 	},
 	push.ReasonServiceNotAllowed: {
 		mark: MarkOff,

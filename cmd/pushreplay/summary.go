@@ -108,8 +108,8 @@ func (v *textView) end(missing, differences int) {
 		(time.Duration(s.last-s.first) * time.Millisecond).Round(time.Second))
 	total := s.publishes["urgent"] + s.publishes["important"] + s.publishes["plain"]
 	publishes := words.Plural(total, "publish", "publishes")
-	fmt.Fprintf(w, "\n  %s→ %s%s: %d urgent, %d important, %d plain; sent again %s\n", c.cyan,
-		publishes, c.off,
+	fmt.Fprintf(w, "\n  %s→ %s%s: %d urgent, %d important, %d plain; sent again %s\n",
+		c.cyan, publishes, c.off,
 		s.publishes["urgent"], s.publishes["important"], s.publishes["plain"],
 		words.Plural(s.retries, "time"))
 	table(w, c.paint(c.green, "✓ notified, by reason"), s.notifiedBy)

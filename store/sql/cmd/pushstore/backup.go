@@ -75,7 +75,8 @@ func (c *cli) backup(ctx context.Context, s *sqlstore.Store, file string) error 
 		if err := os.Rename(file, kept); err != nil {
 			return err
 		}
-		defer c.printf("The old backup, with %s, is now %s\n", words.Plural(old, "registration"), kept)
+		defer c.printf("The old backup, with %s, is now %s\n",
+			words.Plural(old, "registration"), kept)
 	}
 	if err := os.Rename(made, file); err != nil {
 		return err

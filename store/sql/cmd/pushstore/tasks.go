@@ -227,7 +227,8 @@ func (c *cli) reviveTask(args []string) (task, error) {
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		accounts, err := s.Revive(ctx, r)
-		c.printf("%s with registrations that are enabled again\n", words.Plural(len(accounts), "account"))
+		c.printf("%s with registrations that are enabled again\n",
+			words.Plural(len(accounts), "account"))
 		if err == nil && len(accounts) == 0 {
 			return c.printCauses(ctx, s, r.Service)
 		}
