@@ -345,6 +345,22 @@ func message(id, to string) push.Stanza {
 	}
 }
 
+// settle waits until each notification has had its first try, unless it has to
+// wait for more than a second or its push service is broken.
+func (s *site) settle() {
+	s.t.Helper()
+	isBusy := func(r push.RegistrationStatus) bool {
+		isBroken := func(st push.ServiceStatus) bool { return st.Service == r.Service && st.Broken }
+		return r.InFlight || r.Tries == 0 && time.Until(r.NextTry) < time.Second &&
+			!slices.ContainsFunc(s.engine.Services(), isBroken)
+	}
+	require.Eventually(s.t, func() bool {
+		return !slices.ContainsFunc(s.engine.Waiting(), func(a push.AccountStatus) bool {
+			return slices.ContainsFunc(a.Registrations, isBusy)
+		})
+	}, patience, 10*time.Millisecond, "the notifications are not sent")
+}
+
 // night raises the events of a night. A phone is hibernated and woken, a tablet
 // is in use, and a third device is no longer known to its push service.
 func (s *site) night() {
@@ -379,11 +395,11 @@ func (s *site) night() {
 	s.raise(push.SessionOpen{Session: n, JID: n.Account + "/x"},
 		push.PushEnable{Session: n, Key: push.Key{Service: "push.example.org", Node: "n"}},
 		push.HibernationStart{Session: n, Stanzas: []push.Stanza{message("5", n.Account)}})
-	time.Sleep(400 * time.Millisecond)
+	s.settle()
 	call := message("call-1", juliet)
 	call.Class, call.Body = push.ClassUrgent, ""
 	s.raise(push.ArchiveAdded{Account: juliet, Stanza: call}, push.HibernationEnd{Session: a})
-	time.Sleep(300 * time.Millisecond)
+	s.settle()
 }
 
 func TestBrowser(t *testing.T) {
@@ -624,7 +640,7 @@ func TestBrowser(t *testing.T) {
 					"find?q="+q(name+"?"))
 			}
 		}
-		time.Sleep(300 * time.Millisecond)
+		s.settle()
 		paths = append(paths, "", "accounts", "services", "devices",
 			"accounts?q="+url.QueryEscape(hostile[0]))
 		for _, path := range paths {

@@ -6,7 +6,6 @@ import (
 	"net/url"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/assert"
@@ -64,7 +63,7 @@ func TestCrowd(t *testing.T) {
 		enable(account, i)
 		s.raise(push.Offline{Account: account, Stanza: message("m", account)})
 	}
-	time.Sleep(time.Second)
+	s.settle()
 	for _, width := range []int64{390, 768} {
 		for name, path := range map[string]string{
 			"account": "account?jid=" + url.QueryEscape(many),
