@@ -99,7 +99,7 @@ func TestBusinessRules(t *testing.T) {
 			},
 		},
 
-		// If a session cannot deliver a stanza, only its own device is notified.
+		// If a session cannot deliver a stanza, only its device is notified.
 		{
 			name:  "R2 a client does not acknowledge a message in time",
 			event: push.AckDelayed{Session: onLaptop, Stanzas: []push.Stanza{typing, message}},
@@ -373,7 +373,10 @@ func TestBusinessRules(t *testing.T) {
 				decision, err := engine.Handle(t.Context(), tt.event)
 
 				require.NoError(t, err)
-				assert.Equal(t, tt.want, verdictsOf(decision))
+				assert.Len(t, decision.Verdicts, len(tt.want))
+				for _, v := range decision.Verdicts {
+					assert.Equal(t, tt.want[v.Key], describe(v), "verdict for the %s", v.Node)
+				}
 			})
 		})
 	}
@@ -410,16 +413,11 @@ func allQuiet(rule push.Rule, reason push.Reason) verdicts {
 	return verdicts{laptop: v, phone: v, tablet: v}
 }
 
-func verdictsOf(d push.Decision) verdicts {
-	all := verdicts{}
-	for _, v := range d.Verdicts {
-		if v.Notify {
-			all[v.Key] = verdict{v.Class.String(), v.Rule.String(), v.Reason.String()}
-		} else {
-			all[v.Key] = quiet(v.Rule, v.Reason)
-		}
+func describe(v push.Verdict) verdict {
+	if !v.Notify {
+		return quiet(v.Rule, v.Reason)
 	}
-	return all
+	return verdict{v.Class.String(), v.Rule.String(), v.Reason.String()}
 }
 
 // uninstalled is a device on which Juliet has removed the app.
