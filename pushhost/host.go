@@ -56,6 +56,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -132,7 +133,7 @@ type Host struct {
 	ticker       ticker
 	failures     summary.Limiter // for errors that can repeat themselves
 	lost         atomic.Int64    // see maxAllLost
-	lastRead     [32]lastRead    // by the hash of the account
+	lastRead     [256]lastRead   // by the hash of the account
 }
 
 // New starts an Engine and returns it together with its Host. The argument
@@ -172,6 +173,7 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 	h.engine = engine
 	h.local, _ = h.engine.(*push.Engine)
 	h.workers.Slots = workerSlots
+	h.workers.Timers = new(sync.Pool)
 	h.workers.MaxLate = maxLateWorkers
 	if h.local == nil {
 		h.workers.MaxLate = maxLateClusterWorkers
