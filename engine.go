@@ -155,64 +155,48 @@ func New(cfg Config) (*Engine, error) {
 		return nil, err
 	}
 	e := newEngine(cfg)
-	if err := e.setStore(cfg.Store); err != nil {
+	if err := e.claim(); err != nil {
 		return nil, err
 	}
-	e.setChecks()
+	if cfg.Strict || probe.Watching() {
+		e.strict = newStrict(e.policy)
+		probe.AddEngine(watchedEngine{e})
+	}
 	e.reportStart()
 	e.warnOfStore()
 	e.planRestore()
 	return e, nil
 }
 
-// newEngine returns an Engine without a Store.
+// newEngine returns an Engine that has not started anything.
 func newEngine(cfg Config) *Engine {
 	e := &Engine{closeDone: make(chan struct{})}
-	for _, l := range []*line.Line{&e.reads, &e.rereads, &e.writes} {
-		*l = line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls, Timers: &e.timers}
-	}
 	e.init(cfg)
 	e.storeCtx, e.endStoreCalls = context.WithCancel(e.ctx)
 	e.rereadCtx, e.endRereads = context.WithCancel(e.storeCtx)
 	e.dispatcher = newDispatcher(&e.hostCode)
 	e.dispatcher.engine = e
 	e.probePort = probe.NewPort(e.sizes)
+	for _, l := range []*line.Line{&e.reads, &e.rereads, &e.writes} {
+		*l = line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls, Timers: &e.timers}
+	}
 	for i := range e.shards {
 		e.shards[i].lastNumber = uint64(i)
 	}
-	return e
-}
-
-// setStore makes e use a Store and its optional abilities. The argument store
-// can be nil.
-func (e *Engine) setStore(store Store) error {
-	if store == nil {
-		// A MemoryStore is a Keeper too, but the snapshots in this one would be
-		// lost with the Engine.
+	// The Engine's own Store is no Keeper, because it is lost with the Engine.
+	e.keeper, _ = findAbility[Keeper](cfg.Store)
+	e.hasOwnStore = cfg.Store == nil
+	if e.hasOwnStore {
 		e.cfg.Store = NewMemoryStore()
-		e.hasOwnStore = true
-	} else {
-		e.keeper, _ = findAbility[Keeper](store)
 	}
 	e.storeCache = cacheOf(e.cfg.Store)
-	return e.claim()
-}
-
-// setChecks sets e.hookNeeds, and prepares the checks of Config.Strict.
-func (e *Engine) setChecks() {
-	cfg := &e.cfg
 	if cfg.Veto != nil || cfg.Chats != nil || cfg.Contacts != nil {
 		e.hookNeeds |= needsRegistrations
 	}
 	if cfg.Liveness != nil {
 		e.hookNeeds |= needsOtherNodes
 	}
-	if probe.Watching() {
-		e.strict = newStrict(e.policy)
-		probe.AddEngine(watchedEngine{e})
-	} else if cfg.Strict {
-		e.strict = newStrict(e.policy)
-	}
+	return e
 }
 
 // ensureStarted is called by the exported methods that concern accounts. It
@@ -338,10 +322,8 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	if en == nil {
 		return err // nil if ev was deferred
 	}
-	if n&changesStore != 0 {
-		if enable, ok := ev.(PushEnable); ok && !e.policy.Allows(enable.Service) {
-			return e.refuseEnable(ctx, en, enable, d)
-		}
+	enable, isEnable := ev.(PushEnable)
+	if n&changesStore != 0 && (!isEnable || e.policy.Allows(enable.Service)) {
 		return e.changeRegistrations(ctx, en, ev, d)
 	}
 	var f Facts
@@ -361,6 +343,9 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	s.mu.Unlock()
 	if e.cfg.Observer != nil || e.logsDecisions || !d.Effects.isEmpty() {
 		e.waitForReports(context.WithoutCancel(ctx), name)
+	}
+	if isEnable {
+		return e.refuseEnable(enable)
 	}
 	return nil
 }
@@ -438,12 +423,14 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 	cached *cacheResult, d *Decision) (*entry, error) {
 	s.mu.Lock()
 	en := s.accounts.Get(name)
-	if n&(needsRegistrations|changesStore) == needsRegistrations && en != nil && en.isOutdated() {
-		e.readOutdated(ctx, en, isCallEvent(ev))
+	reads := n&(needsRegistrations|changesStore) == needsRegistrations
+	if reads && en != nil && en.isOutdated() {
+		if limit := e.reread(en, isCallEvent(ev), e.now()); limit > 0 {
+			e.awaitRead(ctx, en, limit)
+		}
 		en = s.accounts.Get(name)
 	}
-	useCache := n&(needsRegistrations|changesStore) == needsRegistrations &&
-		(en == nil || !en.Loaded()) && e.restoring.readsAllowed.Load()
+	useCache := reads && (en == nil || !en.Loaded()) && e.restoring.readsAllowed.Load()
 	if useCache && !cached.isCurrent(s) {
 		s.mu.Unlock()
 		*cached = e.readCache(s, name)
@@ -497,7 +484,7 @@ func (e *Engine) readCache(s *shard, account string) (c cacheResult) {
 
 // decide makes the Decision on an event. It reports the Decision as
 // reportDecision does, so the caller has to wait for the reports or to start
-// them. s.mu must be held.
+// them. The shard's mu must be held.
 func (e *Engine) decide(en *entry, ev Event, f *Facts, d *Decision) {
 	now := e.now()
 	f.Now = now
@@ -519,8 +506,8 @@ func (e *Engine) decideInBackground(en *entry, ev Event, f *Facts, d *Decision) 
 }
 
 // dispatchDue passes the notifications that are due to the Dispatcher, unless
-// they have to wait for a read. It adds the expired ones to eff. s.mu must be
-// held.
+// they have to wait for a read. It adds the expired ones to eff. The shard's mu
+// must be held.
 func (e *Engine) dispatchDue(en *entry, now time.Time, eff *Effects) {
 	var buf [4]Key
 	for _, k := range en.Due(now, buf[:0], eff) {
@@ -537,8 +524,8 @@ func (e *Engine) applyEffects(en *entry, now time.Time, eff *Effects) {
 	for _, a := range eff.Advice {
 		e.advise(a)
 	}
-	for i := range eff.Changes {
-		if c := &eff.Changes[i]; c.Kind == ChangeRemoved && en.find(c.Key) == nil {
+	for _, c := range eff.Changes {
+		if c.Kind == ChangeRemoved && en.find(c.Key) == nil {
 			e.dispatcher.Update(&en.Account, c.Key, now)
 		}
 	}
@@ -702,7 +689,8 @@ func (s *shard) nextNumber() uint64 {
 
 // reschedule is called after an account has changed. It sets the time at which
 // the method tick must process the account next. If the account is no longer
-// needed, reschedule removes it from memory instead. s.mu must be held.
+// needed, reschedule removes it from memory instead. The shard's mu must be
+// held.
 func (e *Engine) reschedule(en *entry) {
 	now := e.now()
 	next := earlier(en.Next(), en.overdueAt(now))
@@ -716,6 +704,10 @@ func (e *Engine) reschedule(en *entry) {
 	}
 	if l := en.storeQueue; l != nil {
 		next = earlier(next, earlier(l.nextRead, l.nextWrite))
+		repeats := l.pausesReads() || l.writeFails > 0 && en.writeSlot != nil
+		if !l.isBusy() && !repeats {
+			en.storeQueue = nil
+		}
 	}
 	if en.Idle(now) && !en.isBusy() {
 		en.shard.queue.Set(en, time.Time{})
@@ -780,8 +772,8 @@ func (e *Engine) tick(s *shard) {
 	}
 }
 
-// tickAccount does everything for an account whose time has come. s.mu must be
-// held.
+// tickAccount does everything for an account whose time has come. The shard's
+// mu must be held.
 func (e *Engine) tickAccount(en *entry, now time.Time) {
 	if en.storeQueue != nil {
 		e.startDueStoreCalls(en, now)
@@ -848,7 +840,7 @@ func (en *entry) overdueAt(now time.Time) time.Time {
 
 // startRaisingOverdue starts a goroutine that raises the overdue events of an
 // account. The method tick does not raise them itself, because the hooks for
-// them can be slow. s.mu must be held.
+// them can be slow. The shard's mu must be held.
 func (e *Engine) startRaisingOverdue(en *entry) {
 	if en.raisingOverdue {
 		return
@@ -869,7 +861,8 @@ func (e *Engine) startRaisingOverdue(en *entry) {
 }
 
 // raiseOverdue raises one overdue event. It returns false if there is none, or
-// if the Engine was closed. s.mu must be held, and is released during hooks.
+// if the Engine was closed. The shard's mu must be held, and is released during
+// hooks.
 func (e *Engine) raiseOverdue(en *entry) bool {
 	var f Facts
 	ev, _ := en.Overdue(e.now())

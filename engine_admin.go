@@ -31,7 +31,7 @@ func (e *Engine) Inspect(ctx context.Context, account string) (AccountStatus, er
 		s.mu.Unlock()
 		return e.inspectStored(ctx, account)
 	}
-	if !en.Loaded() && (en.storeQueue == nil || en.storeQueue.nextRead.IsZero()) {
+	if !en.Loaded() && !en.storeQueue.pausesReads() {
 		e.awaitRead(ctx, en, e.cfg.HookTimeout)
 	}
 	st := en.Status(e.now())
@@ -266,9 +266,7 @@ func (e *Engine) sizes() map[string]int {
 		"counted unwritten": int(e.unwrittenCount.Load()),
 		"operations":        int(e.ops.n.Load()),
 	}
-	for i := range e.shards {
-		e.shards[i].addSizes(sizes)
-	}
+	e.eachShard(func(s *shard) { s.addSizes(sizes) })
 	e.dispatcher.addSizes(sizes)
 	for _, h := range e.hooks.named() {
 		sizes["hanging"] += h.Hanging()
@@ -284,8 +282,6 @@ func (e *Engine) sizes() map[string]int {
 }
 
 func (s *shard) addSizes(sizes map[string]int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	sizes["accounts"] += s.accounts.Len()
 	sizes["fingerprints"] += s.accounts.Fingerprints()
 	sizes["scheduled"] += s.queue.Len()
@@ -303,7 +299,7 @@ func (en *entry) addSizes(sizes map[string]int) {
 	if l := en.storeQueue; l != nil {
 		sizes["store queues"]++
 		sizes["deferred"] += len(l.deferred)
-		sizes["unwritten"] += len(l.unwritten)
+		sizes["unwritten"] += countKeys(l.unwritten)
 	}
 	if en.stored.isBusy() || en.stored.updateAt != 0 {
 		sizes["snapshots"]++

@@ -54,12 +54,7 @@ func (e *Engine) Close(ctx context.Context) error {
 	// Without a Keeper, a notification that the host delays would be lost.
 	e.dispatcher.refusesDelays.Store(e.keeper == nil)
 	e.endRereads()
-	for i := range e.shards {
-		s := &e.shards[i]
-		s.mu.Lock()
-		s.closing = true
-		s.mu.Unlock()
-	}
+	e.eachShard(func(s *shard) { s.closing = true })
 	if ctx.Err() == nil {
 		e.sendAndStore(ctx)
 	} else if e.keeper != nil {
@@ -70,7 +65,8 @@ func (e *Engine) Close(ctx context.Context) error {
 		unclaim(e.keeper, weak.Make(e))
 	}
 	e.dispatcher.stop(ctx)
-	e.stopTimers()
+	e.eachShard(func(s *shard) { stopTimer(s.timer) })
+	stopTimer(e.restoring.timer)
 	err := e.removeAccounts()
 	close(e.closeDone)
 	return err
@@ -318,15 +314,14 @@ func (en *entry) hasUnsent() bool {
 	return false
 }
 
-// stopTimers stops all timers of the Engine.
-func (e *Engine) stopTimers() {
+// eachShard calls f for each shard, with its mu held.
+func (e *Engine) eachShard(f func(s *shard)) {
 	for i := range e.shards {
 		s := &e.shards[i]
 		s.mu.Lock()
-		stopTimer(s.timer)
+		f(s)
 		s.mu.Unlock()
 	}
-	stopTimer(e.restoring.timer)
 }
 
 // removeAccounts removes all accounts from memory. It returns an *UnsentError
@@ -372,7 +367,7 @@ func (e *Engine) dropDeferred(en *entry) (undecided []Event) {
 		} else {
 			undecided = append(undecided, p.ev)
 		}
-		p.endWait()
+		p.done.Set(true)
 		e.countDeferred(l, p, -1)
 	}
 	l.deferred = nil
@@ -476,7 +471,7 @@ func (e *Engine) needsSnapshot(en *entry) bool {
 var snapshotSeed = maphash.MakeSeed()
 
 // updateSnapshot lets the next round of writes update the snapshot of an
-// account. s.mu must be held.
+// account. The shard's mu must be held.
 func (e *Engine) updateSnapshot(en *entry) {
 	en.stored.isDue = true
 	en.stored.updateAt = 0
@@ -485,7 +480,7 @@ func (e *Engine) updateSnapshot(en *entry) {
 
 // keepCall returns the call that stores a new snapshot of an account. If the
 // account has nothing to store, the call deletes the stored snapshot. keepCall
-// returns nil if no call is necessary. s.mu must be held.
+// returns nil if no call is necessary. The shard's mu must be held.
 func (e *Engine) keepCall(en *entry) *storeCall {
 	snap := &en.stored
 	if !snap.isDue {
@@ -608,11 +603,11 @@ func (e *Engine) storeSnapshots(ctx context.Context) {
 	end, _ := ctx.Deadline()
 	isDone := e.updateSnapshots(ctx, time.Until(end)/2)
 	e.selectHistories()
+	limit := time.Until(end)
 	if isDone {
-		e.updateSnapshots(ctx, historyTime)
-	} else {
-		e.updateSnapshots(ctx, time.Until(end))
+		limit = historyTime
 	}
+	e.updateSnapshots(ctx, limit)
 }
 
 // selectHistories sets storedSnapshot.forHistory for the accounts whose
@@ -656,42 +651,22 @@ func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) bool 
 		}
 	}
 	for {
-		var left []*entry
+		began := time.Now()
+		isDone := true
 		for en := range e.accounts {
-			if e.mustUpdateSnapshot(en) {
-				left = append(left, en)
+			if en.stored.isDue || e.mustUpdateSnapshot(en) {
+				isDone = false
 				e.updateSnapshot(en)
 			}
 		}
-		if len(left) == 0 {
-			return true
-		}
-		// Wait for the accounts one after another. The Keeper is called for
-		// them in about the same order.
-		for _, en := range left {
-			if !e.waitForSnapshot(ctx, en) {
-				return false
-			}
-		}
-	}
-}
-
-// waitForSnapshot waits while the snapshot of an account is due. It returns
-// false if ctx ends first.
-func (e *Engine) waitForSnapshot(ctx context.Context, en *entry) bool {
-	s := en.shard
-	for {
-		s.mu.Lock()
-		wait := en.stored.isDue
-		s.mu.Unlock()
-		if !wait {
+		if isDone {
 			return true
 		}
 		select {
 		case <-ctx.Done():
 			return false
 		case <-e.ops.idle:
-		case <-time.After(10 * time.Millisecond):
+		case <-time.After(10*time.Millisecond + 2*time.Since(began)):
 		}
 	}
 }
@@ -764,19 +739,19 @@ func (p *restoreProgress) allowReads() {
 func (e *Engine) restoreAll() {
 	timer := time.AfterFunc(e.cfg.StoreTimeout, e.restoring.allowReads)
 	defer timer.Stop()
+	defer e.restoring.allowReads()
 	seen := make(map[string]bool)
 	for n := 1; ; n++ {
 		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
 		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
 		e.restoring.complete.Store(err == nil)
-		isOver := err == nil || e.ctx.Err() != nil
-		if isOver || n == 2 {
+		switch n {
+		case 1:
+			e.ops.add(-1)
+		case 2:
 			e.restoring.allowReads()
 		}
-		if n == 1 {
-			e.ops.add(-1)
-		}
-		if isOver {
+		if err == nil || e.ctx.Err() != nil {
 			for en := range e.accounts { // see mayKeep
 				e.reschedule(en)
 			}
@@ -786,7 +761,6 @@ func (e *Engine) restoreAll() {
 		select {
 		case <-time.After(retryIn(n)):
 		case <-e.ctx.Done():
-			e.restoring.allowReads()
 			return
 		}
 	}

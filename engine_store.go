@@ -53,12 +53,12 @@ type storeQueue struct {
 	work       line.Work        // for the hooks of these events
 	deciding   bool             // decideDeferred is running
 
-	removals    []*removal     // the removals that the Store has not confirmed
-	unwritten   []healthUpdate // changes of Health that the Store must still receive
-	rounds      int            // rounds that are queued or running
-	writeFailed bool           // a write has failed since the end of the last round
-	writeFails  int            // consecutive failed rounds
-	nextWrite   time.Time      // when to begin the next round, or zero
+	removals    []*removal      // the removals that the Store has not confirmed
+	unwritten   []*healthUpdate // changes of Health that the Store must still receive
+	rounds      int             // rounds that are queued or running
+	writeFailed bool            // a write has failed since the end of the last round
+	writeFails  int             // consecutive failed rounds
+	nextWrite   time.Time       // when to begin the next round, or zero
 }
 
 // storeCall is a call of a method of the Store.
@@ -142,18 +142,12 @@ func (e *Engine) hasTooManyHanging() bool {
 }
 
 // getStoreQueue returns the account's storeQueue, and creates it if necessary.
+// reschedule removes it again.
 func (en *entry) getStoreQueue() *storeQueue {
 	if en.storeQueue == nil {
 		en.storeQueue = new(storeQueue)
 	}
 	return en.storeQueue
-}
-
-// releaseStoreQueue removes the account's storeQueue if nothing needs it.
-func (en *entry) releaseStoreQueue() {
-	if l := en.storeQueue; !l.isBusy() && l.nextRead.IsZero() {
-		en.storeQueue = nil
-	}
 }
 
 // isBusy reports whether the queue has calls, or anything else waits for the
@@ -166,9 +160,9 @@ func (l *storeQueue) isBusy() bool {
 	return hasWork || l.running || l.isReading() || !l.nextWrite.IsZero()
 }
 
-// waitInLine calls f with s.mu held as soon as the account has a slot in the
-// given line. f must see to it that the slot is freed. waitInLine returns the
-// place in the line. s.mu must be held.
+// waitInLine calls f with the shard's mu held as soon as the account has a slot
+// in the given line. f must see to it that the slot is freed. waitInLine
+// returns the place in the line. The shard's mu must be held.
 func (e *Engine) waitInLine(in *line.Line, en *entry, isCall bool,
 	f func(slot *line.Task)) *line.Task {
 	slot := &line.Task{Turn: e.cfg.StoreTimeout}
@@ -185,8 +179,8 @@ func (e *Engine) waitInLine(in *line.Line, en *entry, isCall bool,
 	return slot
 }
 
-// queueStoreCall adds a call to the account's queue; see storeQueue.calls. s.mu
-// must be held.
+// queueStoreCall adds a call to the account's queue; see storeQueue.calls. The
+// shard's mu must be held.
 func (e *Engine) queueStoreCall(en *entry, call func() *storeCall) {
 	l := en.getStoreQueue()
 	l.calls = append(l.calls, call)
@@ -212,7 +206,7 @@ func (e *Engine) runStoreQueue(en *entry) {
 func (e *Engine) nextStoreCall(en *entry) *storeCall {
 	en.shard.mu.Lock()
 	defer en.shard.mu.Unlock()
-	defer func() { e.reschedule(en) }()
+	defer e.reschedule(en)
 	l := en.storeQueue
 	for len(l.calls) > 0 {
 		next := l.calls[0]
@@ -226,7 +220,6 @@ func (e *Engine) nextStoreCall(en *entry) *storeCall {
 	}
 	l.running = false
 	e.storeStats.activeQueues.Add(-1)
-	en.releaseStoreQueue()
 	return nil
 }
 
@@ -262,12 +255,14 @@ func (c *storeCall) Overrun() {
 
 // finish applies the result of the call to the account.
 func (c *storeCall) finish(err error) {
-	e, en := c.e, c.en
+	e := c.e
+	en := c.en
 	now := e.now()
 	en.shard.mu.Lock()
 	defer en.shard.mu.Unlock()
 	en.storeQueue.late = false
-	if endedByClose := err != nil && e.closing.Load() && c.ctx.Err() != nil; !endedByClose {
+	endedByClose := err != nil && e.closing.Load() && c.ctx.Err() != nil
+	if !endedByClose {
 		e.storeStats.record(c.hook.Name, c.began, err)
 		e.reportStored(en.name, now, c.hook.Name, now.Sub(c.began), err)
 	}
@@ -320,14 +315,14 @@ func (e *Engine) startRead(en *entry) <-chan struct{} {
 		}
 		slot.Done()
 		finished(nil)
-		en.releaseStoreQueue()
 		e.reschedule(en)
 	})
 	return l.readDone
 }
 
 // awaitRead starts a read as startRead does, and waits for it until ctx ends,
-// but not longer than limit. s.mu must be held, and is released meanwhile.
+// but not longer than limit. The shard's mu must be held, and is released
+// meanwhile.
 func (e *Engine) awaitRead(ctx context.Context, en *entry, limit time.Duration) {
 	done := e.startRead(en)
 	en.shard.mu.Unlock()
@@ -342,9 +337,12 @@ func (e *Engine) awaitRead(ctx context.Context, en *entry, limit time.Duration) 
 // isReading reports whether a read of startRead is in progress. l can be nil.
 func (l *storeQueue) isReading() bool { return l != nil && l.readDone != nil }
 
+// pausesReads reports whether a failed read is repeated later. l can be nil.
+func (l *storeQueue) pausesReads() bool { return l != nil && !l.nextRead.IsZero() }
+
 // queueRead queues a call of Store.List, after which the deferred events are
 // decided. The function finished is then called with the Store's error, with
-// s.mu held. The slot can be nil. s.mu must be held.
+// The shard's mu held. The slot can be nil. The shard's mu must be held.
 func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error)) {
 	var rs []Registration
 	var began time.Time
@@ -381,7 +379,7 @@ func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error))
 func (e *Engine) readFailed(en *entry) {
 	l := en.storeQueue
 	for _, p := range l.deferred {
-		p.endWait()
+		p.done.Set(true)
 	}
 	isNeeded := len(l.deferred) > 0 || en.restored && en.hasUnsent()
 	if isNeeded && l.nextRead.IsZero() {
@@ -405,7 +403,7 @@ const (
 )
 
 // holdForRead is called when a notification is due. It reports whether the
-// notification has to wait for endHold. s.mu must be held.
+// notification has to wait for endHold. The shard's mu must be held.
 func (e *Engine) holdForRead(en *entry, isCall bool, now time.Time) bool {
 	if now.Sub(fromSeconds(en.readAt)) < rereadAfter || e.reread(en, isCall, now) <= 0 {
 		return false
@@ -416,7 +414,7 @@ func (e *Engine) holdForRead(en *entry, isCall bool, now time.Time) bool {
 
 // holdAgain is called when a notification has got its slot. If it has waited so
 // long that the registrations are old again, holdAgain holds it and returns
-// true. s.mu must be held.
+// true. The shard's mu must be held.
 func (e *Engine) holdAgain(en *entry, k Key, now time.Time) bool {
 	tried := max(toInstant(fromSeconds(en.readAt)), en.holdUntil)
 	r := en.find(k)
@@ -428,8 +426,8 @@ func (e *Engine) holdAgain(en *entry, k Key, now time.Time) bool {
 }
 
 // reread starts a read of registrations that are in memory, unless the last one
-// has only just failed. It returns how long to wait for the read. s.mu must be
-// held.
+// has only just failed. It returns how long to wait for the read. The shard's
+// mu must be held.
 func (e *Engine) reread(en *entry, isCall bool, now time.Time) time.Duration {
 	hasJustFailed := !en.storeQueue.isReading() && now.Sub(en.holdUntil.time()) < maxHold
 	if e.hasOwnStore || e.closing.Load() || hasJustFailed {
@@ -458,19 +456,11 @@ func (e *Engine) endHold(en *entry, now time.Time) {
 
 // isOutdated reports whether the registrations in memory may differ from those
 // in the Store, because a request to enable push or a Refresh has failed. The
-// next event that needs them calls readOutdated.
+// next event that needs them waits for a read, as a held notification does.
 func (en *entry) isOutdated() bool { return en.Loaded() && en.readAt == 0 }
 
-// readOutdated reads the registrations before a Decision. It waits no longer
-// than a held notification does. s.mu must be held, and is released meanwhile.
-func (e *Engine) readOutdated(ctx context.Context, en *entry, isCall bool) {
-	if limit := e.reread(en, isCall, e.now()); limit > 0 {
-		e.awaitRead(ctx, en, limit)
-	}
-}
-
 // loadRegistrations passes registrations from the Store to the account, and
-// reports them. s.mu must be held.
+// reports them. The shard's mu must be held.
 func (e *Engine) loadRegistrations(en *entry, rs []Registration) {
 	rs = validRegistrations(en.name, rs, e.policy)
 	if l := en.storeQueue; l != nil {
@@ -510,7 +500,7 @@ func (l *storeQueue) withUnwritten(rs []Registration) []Registration {
 	for i := range rs {
 		for _, up := range l.unwritten {
 			if up.key == rs[i].Key {
-				rs[i].Health = up.apply(rs[i].Health)
+				rs[i].Health = up.Apply(rs[i].Health)
 			}
 		}
 	}
@@ -647,8 +637,9 @@ const (
 	deferredBytes = 4096
 )
 
-// decideDeferred makes the Decisions on the deferred events of an account. s.mu
-// must be held. decideDeferred releases it while it waits for the host's code.
+// decideDeferred makes the Decisions on the deferred events of an account. The
+// shard's mu must be held. decideDeferred releases it while it waits for the
+// host's code.
 func (e *Engine) decideDeferred(en *entry) {
 	l := en.getStoreQueue()
 	l.deciding = true
@@ -673,7 +664,7 @@ func (e *Engine) decideDeferred(en *entry) {
 }
 
 // decideOldest makes the Decision on the oldest deferred event of an account.
-// s.mu must be held.
+// The shard's mu must be held.
 func (e *Engine) decideOldest(en *entry, f *Facts) {
 	l := en.storeQueue
 	p := l.deferred[0]
@@ -715,17 +706,8 @@ type deferredEvent struct {
 	decision *Decision
 	answered bool  // Handle has received the Decision or err
 	err      error // the error for Handle
-	// done is closed when Handle must stop waiting, with or without a Decision.
-	done       chan struct{}
-	doneClosed bool
-}
-
-// endWait closes p.done. The shard's mu must be held.
-func (p *deferredEvent) endWait() {
-	if !p.doneClosed {
-		p.doneClosed = true
-		close(p.done)
-	}
+	// done is set when Handle must stop waiting, with or without a Decision.
+	done line.Signal
 }
 
 // answer passes the Decision and err to Handle, if Handle still waits for them.
@@ -737,25 +719,25 @@ func (p *deferredEvent) answer(d *Decision, err error) {
 		p.answered = true
 		p.err = err
 	}
-	p.endWait()
+	p.done.Set(true)
 }
 
-// await waits until p.done is closed, and returns nil. It returns an error if
+// await waits until p.done is set, and returns nil. It returns an error if
 // ctx ends first, or hostcall.ErrOverrun after the time limit. If a phone call
 // waits behind the event, await returns errHurried.
 //
 // When ctx ends, await continues to wait for up to grace, because a Store
 // usually returns soon after its context has ended. await then returns the
-// error of ctx even if p.done is closed in this additional time.
+// error of ctx even if p.done is set in this additional time.
 func (p *deferredEvent) await(ctx context.Context, s *shard, limit,
 	grace time.Duration) (err error) {
 	select {
-	case <-p.done:
+	case <-p.done.C():
 	case <-ctx.Done():
 		err = ctx.Err()
 		if grace > 0 {
 			select {
-			case <-p.done:
+			case <-p.done.C():
 			case <-time.After(grace):
 			}
 		}
@@ -777,7 +759,7 @@ var errHurried = errors.New("a phone call cannot wait for the answer")
 // for the Decision on the event, but not longer than Config.HookTimeout. If
 // there is no Decision by then, it sets d.Reason to ReasonDeferred.
 //
-// deferEvent must be called with s.mu held, and releases s.mu.
+// deferEvent must be called with the shard's mu held, and releases it.
 func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	d *Decision) error {
 	l := en.getStoreQueue()
@@ -806,7 +788,7 @@ func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	now := e.now()
 	mayAnswerSoon := l.deciding || l.isReading() && !e.isStoreAway()
 	if n&needsRegistrations == 0 || !mayAnswerSoon {
-		p.endWait()
+		p.done.Set(true)
 	} else if !l.deciding {
 		e.storeStats.awaitedSince.CompareAndSwap(0, int64(toInstant(now)))
 	}
@@ -849,7 +831,7 @@ func (e *Engine) isFull(en *entry, times int) bool {
 // newDeferredEvent returns a deferredEvent with a copy of ev. Handle expects
 // the Decision in d.
 func newDeferredEvent(ev Event, n needs, arrived time.Time, d *Decision) *deferredEvent {
-	p := &deferredEvent{arrived: arrived, needs: n, decision: d, done: make(chan struct{})}
+	p := &deferredEvent{arrived: arrived, needs: n, decision: d}
 	size := 0
 	p.ev = copyEvent(ev, func(st Stanza) Stanza {
 		if len(st.XML) > maxCarriedBytes { // too large for a notification

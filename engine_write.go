@@ -17,15 +17,15 @@ import (
 // remove registrations.
 
 // changeRegistrations handles an event that adds or removes registrations, and
-// waits until the Store has made the change. It must be called with s.mu held,
-// and releases s.mu.
+// waits until the Store has made the change. It must be called with the shard's
+// mu held, and releases it.
 func (e *Engine) changeRegistrations(ctx context.Context, en *entry, ev Event,
 	d *Decision) error {
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel() // if the call of Store.Enable has not started by then, it is not made
 	defer context.AfterFunc(e.storeCtx, cancel)()
 	// Use a copy of ev, so that ev does not escape to the heap.
-	p := &deferredEvent{ev: copyEvent(ev, unedited), decision: d, done: make(chan struct{})}
+	p := &deferredEvent{ev: copyEvent(ev, unedited), decision: d}
 	enable, isEnable := p.ev.(PushEnable)
 	if isEnable {
 		e.queueEnable(callCtx, en, p)
@@ -50,15 +50,9 @@ func (e *Engine) changeRegistrations(ctx context.Context, en *entry, ev Event,
 	return p.err
 }
 
-// refuseEnable reports that a client has asked for a push service that the
-// policy does not allow, and returns the error for Handle. It must be called
-// with s.mu held, and releases s.mu.
-func (e *Engine) refuseEnable(ctx context.Context, en *entry, ev PushEnable,
-	d *Decision) error {
-	e.decide(en, ev, new(Facts), d)
-	e.reschedule(en)
-	en.shard.mu.Unlock()
-	e.waitForReports(context.WithoutCancel(ctx), d.Account)
+// refuseEnable logs that a client has asked for a push service that the policy
+// does not allow, and returns the error for Handle.
+func (e *Engine) refuseEnable(ev PushEnable) error {
 	err := fmt.Errorf("%w: %.100q", ErrServiceNotAllowed, ev.Service)
 	e.warn("push: a client's request to enable push was refused", ev.Session.Account, err)
 	return err
@@ -87,7 +81,8 @@ var (
 )
 
 // queueEnable queues the calls for a request to enable push. The Engine makes
-// the Decision when the Store has confirmed the change. s.mu must be held.
+// the Decision when the Store has confirmed the change. The shard's mu must be
+// held.
 func (e *Engine) queueEnable(ctx context.Context, en *entry, p *deferredEvent) {
 	refuse := func(err error) {
 		e.reportStored(en.name, e.now(), e.hooks.enable.Name, 0, err)
@@ -154,7 +149,9 @@ func (e *Engine) enableCall(en *entry, p *deferredEvent, enable PushEnable) *sto
 			e.resetHealth(en, r.Key, before)
 			var d Decision
 			e.decideInBackground(en, enable, new(Facts), &d) // with the Store's key
-			en.useStoredTime(&r)
+			if added := en.find(r.Key); added != nil {       // the Store has the earlier time
+				added.enabled = min(added.enabled, toInstant(r.Enabled))
+			}
 			e.removeAgain(en) // for the removals that came after the request
 			p.answer(&d, nil)
 		},
@@ -185,18 +182,14 @@ func (e *Engine) storeRegistration(ctx context.Context, r *Registration,
 // resetHealth is called when the Store has enabled the registration with key k.
 // If the registration is new or was disabled, the Store must neither keep nor
 // receive its earlier errors. The argument before contains the registrations
-// that the Store had. s.mu must be held.
+// that the Store had. The shard's mu must be held.
 func (e *Engine) resetHealth(en *entry, k Key, before []Registration) {
 	old := en.find(k)
 	if old != nil && !old.isDisabled() {
 		return
 	}
 	e.dropUpdates(en, func(up *healthUpdate) bool {
-		if up.key != k {
-			return false
-		}
-		up.sinceSuccess = Update{}
-		return old == nil || up.lastSuccess.IsZero()
+		return up.key == k && (old == nil || up.Succeeded.IsZero())
 	})
 	i := slices.IndexFunc(before, func(r Registration) bool { return r.Key == k })
 	if old == nil || i < 0 {
@@ -214,17 +207,6 @@ func (e *Engine) resetHealth(en *entry, k Key, before []Registration) {
 		u = Update{Succeeded: old.succeeded.time()}
 	}
 	e.queueUpdate(en, k, u)
-}
-
-// useStoredTime copies the field Enabled of a stored registration to the
-// registration in memory. The two differ because the Decision is made a moment
-// after the call of the Store.
-func (en *entry) useStoredTime(stored *Registration) {
-	r := en.find(stored.Key)
-	at := toInstant(stored.Enabled)
-	if r != nil && at < r.enabled && r.enabled-at < instant(RenewAfter) {
-		r.enabled = at
-	}
 }
 
 // A removal is an event that removes registrations. It takes effect in memory
@@ -276,7 +258,7 @@ func (en *entry) newRemoval(p *deferredEvent, now time.Time) *removal {
 func hasFailed(rm *removal) bool { return rm.failed }
 
 // queueRemoval removes registrations from memory, and queues the calls that
-// remove them from the Store. s.mu must be held.
+// remove them from the Store. The shard's mu must be held.
 func (e *Engine) queueRemoval(en *entry, p *deferredEvent) {
 	l := en.getStoreQueue()
 	rm := en.newRemoval(p, e.now())
@@ -286,7 +268,6 @@ func (e *Engine) queueRemoval(en *entry, p *deferredEvent) {
 	mayRefuse := rm.reason != ReasonAccount && !isKnown
 	if isFull && mayRefuse && e.storeStats.isFailing() {
 		p.fail(en, errTooManyChanges)
-		en.releaseStoreQueue()
 		return
 	}
 	e.decideInBackground(en, p.ev, new(Facts), &rm.decision)
@@ -301,7 +282,7 @@ func (e *Engine) queueRemoval(en *entry, p *deferredEvent) {
 }
 
 // queueReadForRemovals queues a read of the registrations, if a removal needs
-// them. s.mu must be held.
+// them. The shard's mu must be held.
 func (e *Engine) queueReadForRemovals(en *entry) {
 	if slices.ContainsFunc(en.storeQueue.removals, en.needsRead) {
 		e.queueRead(en, nil, func(error) {})
@@ -337,8 +318,8 @@ func (rm *removal) selects(r *Registration) bool { return rm.names(r.Key) && !rm
 // not been found.
 func (rm *removal) isEmpty() bool { return rm.key.Service == "" && rm.reason != ReasonAccount }
 
-// removeCall returns the call of Store.Remove, or nil if none is necessary.
-// s.mu must be held.
+// removeCall returns the call of Store.Remove, or nil if none is necessary. The
+// shard's mu must be held.
 func (e *Engine) removeCall(en *entry, rm *removal) *storeCall {
 	if en.needsRead(rm) {
 		e.applyRemoval(en, rm, nil, errNotRead)
@@ -385,7 +366,8 @@ func (rm *removal) keys(ctx context.Context, store Store, account string) (keys 
 	return keys, err
 }
 
-// applyRemoval applies the results of Store.Remove. s.mu must be held.
+// applyRemoval applies the results of Store.Remove. The shard's mu must be
+// held.
 func (e *Engine) applyRemoval(en *entry, rm *removal, removed []Key, err error) {
 	en.shard.registrationChanges.Add(1)
 	e.removeRest(en, rm, removed)
@@ -496,8 +478,8 @@ func (en *entry) mustWrite() bool {
 }
 
 // startWrite begins a round as soon as it has a slot. It does nothing if there
-// is nothing to write, or if a round or the pause after it has not ended. s.mu
-// must be held.
+// is nothing to write, or if a round or the pause after it has not ended. The
+// shard's mu must be held.
 func (e *Engine) startWrite(en *entry) {
 	if !en.mustWrite() || en.writeSlot != nil {
 		return
@@ -525,8 +507,8 @@ func (e *Engine) cancelNeedlessWrite(en *entry) {
 	}
 }
 
-// queueRound queues the calls of a round. The slot can be nil. s.mu must be
-// held.
+// queueRound queues the calls of a round. The slot can be nil. The shard's mu
+// must be held.
 func (e *Engine) queueRound(en *entry, slot *line.Task) {
 	l := en.getStoreQueue()
 	l.rounds++
@@ -549,7 +531,8 @@ func (e *Engine) queueRound(en *entry, slot *line.Task) {
 	})
 }
 
-// endRound begins the next round, or the pause before it. s.mu must be held.
+// endRound begins the next round, or the pause before it. The shard's mu must
+// be held.
 func (e *Engine) endRound(en *entry) {
 	l := en.storeQueue
 	if l.writeFailed && en.mustWrite() {
@@ -565,50 +548,13 @@ func (e *Engine) endRound(en *entry) {
 
 // This part writes changes of a registration's Health to the Store.
 
-// healthUpdate contains changes to the Health of a registration that the Store
-// has not received yet. No caller waits for them. If a write fails, the Engine
-// repeats it until the Store accepts the changes.
+// healthUpdate is a change to the Health of a registration that the Store has
+// not confirmed yet. No caller waits for it. If a write fails, the Engine
+// repeats it. A registration has few of them, because an error counts only once
+// an hour, and a success replaces the earlier changes.
 type healthUpdate struct {
-	key          Key
-	lastSuccess  time.Time // when a publish last succeeded, or zero
-	sinceSuccess Update    // all later changes, combined
-}
-
-// add adds a later change to up.
-func (up *healthUpdate) add(u Update) {
-	if !u.Succeeded.IsZero() {
-		up.lastSuccess = u.Succeeded
-		up.sinceSuccess = Update{}
-		return
-	}
-	up.sinceSuccess.Errors += u.Errors
-	up.sinceSuccess.Refusals += u.Refusals
-	if up.sinceSuccess.Failing.IsZero() {
-		up.sinceSuccess.Failing = u.Failing
-	}
-	if !u.Disabled.IsZero() {
-		up.sinceSuccess.Disabled = u.Disabled
-		up.sinceSuccess.Cause = u.Cause
-	}
-}
-
-// updates returns the Updates that must be passed to the Store, in this order.
-func (up *healthUpdate) updates() (us []Update) {
-	if !up.lastSuccess.IsZero() {
-		us = append(us, Update{Succeeded: up.lastSuccess})
-	}
-	if up.sinceSuccess != (Update{}) {
-		us = append(us, up.sinceSuccess)
-	}
-	return us
-}
-
-// apply returns the Health that results when the changes are applied to h.
-func (up *healthUpdate) apply(h Health) Health {
-	for _, u := range up.updates() {
-		h = u.Apply(h)
-	}
-	return h
+	key Key
+	Update
 }
 
 // maxUnwritten limits Engine.unwrittenCount. At the limit, successful publishes
@@ -619,17 +565,17 @@ const maxUnwritten = 1 << 14
 // startWrite. The shard's mu must be held.
 func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
 	l := en.getStoreQueue()
-	i := slices.IndexFunc(l.unwritten, func(u healthUpdate) bool { return u.key == k })
-	if i < 0 {
-		if !u.Succeeded.IsZero() && e.unwrittenCount.Load() >= maxUnwritten {
-			en.releaseStoreQueue()
+	hasKey := func(up *healthUpdate) bool { return up.key == k }
+	isSuccess := !u.Succeeded.IsZero()
+	if !slices.ContainsFunc(l.unwritten, hasKey) {
+		if isSuccess && e.unwrittenCount.Load() >= maxUnwritten {
 			return
 		}
 		e.unwrittenCount.Add(1)
-		l.unwritten = append(l.unwritten, healthUpdate{key: k})
-		i = len(l.unwritten) - 1
+	} else if isSuccess {
+		l.unwritten = slices.DeleteFunc(l.unwritten, hasKey)
 	}
-	l.unwritten[i].add(u)
+	l.unwritten = append(l.unwritten, &healthUpdate{k, u})
 	e.startWrite(en)
 }
 
@@ -641,8 +587,8 @@ func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
 // to read them, unless the Store is failing or busy. The device then gets its
 // extra try at its next login.
 func (e *Engine) storeLogins(en *entry, eff *Effects) {
-	for i := range eff.Changes {
-		if c := &eff.Changes[i]; c.Reason == ReasonDeviceBack {
+	for _, c := range eff.Changes {
+		if c.Reason == ReasonDeviceBack {
 			h := en.find(c.Key).health()
 			e.queueUpdate(en, c.Key, Update{Disabled: h.Disabled, Cause: h.Cause})
 		}
@@ -650,86 +596,61 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 	if en.closedBeforeLoad == nil {
 		return
 	}
-	readScheduled := en.storeQueue != nil && !en.storeQueue.nextRead.IsZero()
-	if !readScheduled && !e.isStoreAway() && e.reads.Waiting() < 3*storeSlots {
+	if !en.storeQueue.pausesReads() && !e.isStoreAway() && e.reads.Waiting() < 3*storeSlots {
 		e.startRead(en)
 	}
 }
 
-// dropUpdates discards the health updates for which match returns true. It
-// misses those that are being written, so call it between two calls of the
-// Store. The shard's mu must be held.
+// dropUpdates discards the health updates for which match returns true. The
+// shard's mu must be held.
 func (e *Engine) dropUpdates(en *entry, match func(up *healthUpdate) bool) {
 	l := en.getStoreQueue()
-	rest := l.unwritten[:0]
-	for i := range l.unwritten {
-		if up := &l.unwritten[i]; !match(up) {
-			rest = append(rest, *up)
-		}
+	before := countKeys(l.unwritten)
+	l.unwritten = slices.DeleteFunc(l.unwritten, match)
+	e.unwrittenCount.Add(int64(countKeys(l.unwritten) - before))
+}
+
+// countKeys returns the number of registrations that have updates.
+func countKeys(updates []*healthUpdate) int {
+	keys := make(map[Key]bool)
+	for _, up := range updates {
+		keys[up.key] = true
 	}
-	e.unwrittenCount.Add(int64(len(rest) - len(l.unwritten)))
-	l.unwritten = rest
+	return len(keys)
 }
 
 // healthCall returns the call that writes the health updates to the Store, or
-// nil if there are none. s.mu must be held.
+// nil if there are none. The shard's mu must be held.
 func (e *Engine) healthCall(en *entry) *storeCall {
-	l := en.storeQueue
-	if len(l.unwritten) == 0 {
+	updates := slices.Clone(en.storeQueue.unwritten)
+	if len(updates) == 0 {
 		return nil
 	}
-	left := l.unwritten // the updates that the Store has not received
-	taken := len(left)
-	l.unwritten = nil
+	written := 0
 	removed := false // another process has removed one of the registrations
 	run := func(ctx context.Context) error {
-		for ; len(left) > 0; left = left[1:] {
-			err := left[0].write(ctx, e.cfg.Store, en.name)
+		for _, up := range updates {
+			err := e.cfg.Store.Update(ctx, en.name, up.key, up.Update)
 			if errors.Is(err, ErrNotRegistered) {
 				removed = true
 			} else if err != nil {
 				return err
 			}
+			written++
 		}
 		return nil
 	}
 	apply := func(err error) {
-		before := taken + len(l.unwritten)
-		l.unwritten = mergeUpdates(left, l.unwritten)
-		e.unwrittenCount.Add(int64(len(l.unwritten) - before))
+		e.dropUpdates(en, func(up *healthUpdate) bool {
+			return slices.Contains(updates[:written], up)
+		})
 		if removed {
 			en.readAt = 0
 			e.startRead(en)
 		}
 		if err != nil {
-			l.writeFailed = true
+			en.storeQueue.writeFailed = true
 		}
 	}
 	return &storeCall{hook: &e.hooks.update, ctx: e.storeCtx, run: run, apply: apply}
-}
-
-// write passes the changes to the Store.
-func (up *healthUpdate) write(ctx context.Context, store Store, account string) error {
-	for _, u := range up.updates() {
-		if err := store.Update(ctx, account, up.key, u); err != nil {
-			return err
-		}
-		up.lastSuccess = time.Time{} // it comes first, and a retry must not repeat it
-	}
-	return nil
-}
-
-// mergeUpdates adds later changes to earlier ones, and returns the result.
-func mergeUpdates(earlier, later []healthUpdate) []healthUpdate {
-	for _, newer := range later {
-		i := slices.IndexFunc(earlier, func(up healthUpdate) bool { return up.key == newer.key })
-		if i < 0 {
-			earlier = append(earlier, newer)
-			continue
-		}
-		for _, u := range newer.updates() {
-			earlier[i].add(u)
-		}
-	}
-	return earlier
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -23,9 +24,9 @@ type hostCode struct {
 	policy *Policy
 	log    *slog.Logger
 	hooks  hooks
-	// observers contains up to two elements: the host's Observers, and the
-	// Logger if it receives Decisions.
-	observers []*observer
+	// observer combines the host's Observers. It is called through reports.
+	observer Observer
+	reports  *hostcall.Queue
 	// usedQueues contains the queues of hooks that the host has.
 	usedQueues []*hostcall.Queue
 	strict     *strictChecker  // nil unless Config.Strict is set
@@ -65,7 +66,7 @@ func (h *hostCode) init(cfg Config) {
 		h.logsDecisions = h.log.Enabled(context.Background(), slog.LevelDebug)
 		return nil
 	})
-	h.setObservers()
+	h.reportsDecisions = h.logsDecisions || h.observer.Decided != nil
 }
 
 // The method now returns the current time. The result never goes back, even if
@@ -127,7 +128,7 @@ func (hs *hooks) named() []namedHook {
 	}
 }
 
-// initHooks prepares h.hooks, and sets h.usedQueues.
+// initHooks prepares h.hooks, h.observer and their queues.
 func (h *hostCode) initHooks() {
 	hs := &h.hooks
 	for _, f := range hs.named() {
@@ -146,10 +147,16 @@ func (h *hostCode) initHooks() {
 			h.usedQueues = append(h.usedQueues, q)
 		}
 	}
-	hasSlow := len(h.cfg.Observer.selectParts(false)) > 0
+	// If there are quick and slow Observers, they share a queue, so that their
+	// calls do not overlap.
+	slow := h.cfg.Observer.selectParts(false)
+	h.observer = *Observers(append(h.cfg.Observer.selectParts(true), slow...)...)
 	hs.quick.Quick = true
-	use(&hs.quick, h.cfg.Observer != nil && !hasSlow)
-	use(&hs.observer, hasSlow)
+	h.reports = &hs.quick
+	if len(slow) > 0 {
+		h.reports = &hs.observer
+	}
+	use(h.reports, h.cfg.Observer != nil)
 	use(&hs.resumption, h.cfg.Resumption != nil)
 	use(&hs.logger, h.cfg.Logger != nil)
 }
@@ -221,8 +228,8 @@ func askHook[T any](ctx context.Context, h *hostCode, f *hostcall.Func, account 
 // stores their answers in f. It returns false if the Engine was closed in the
 // meantime. The argument ctx is a result of hookContext.
 //
-// s.mu must be held. callDecisionHooks releases it during each call. Meanwhile
-// the Engine can make the Decision on a later event of the account.
+// The shard's mu must be held. callDecisionHooks releases it during each call.
+// Meanwhile the Engine can make the Decision on a later event of the account.
 func (e *Engine) callDecisionHooks(ctx context.Context, en *entry, ev Event,
 	f *Facts) bool {
 	withoutLock := func(callHooks func()) {
@@ -236,7 +243,10 @@ func (e *Engine) callDecisionHooks(ctx context.Context, en *entry, ev Event,
 	}
 	name := en.name
 	if _, n := subjectAndNeeds(ev); n&needsOtherNodes != 0 && e.cfg.Liveness != nil {
-		withoutLock(func() { f.Elsewhere = e.callLiveness(ctx, name) })
+		ask := func(ctx context.Context) ([]Key, error) { return e.cfg.Liveness.Elsewhere(ctx, name) }
+		withoutLock(func() {
+			f.Elsewhere, _ = askHook(ctx, &e.hostCode, &e.hooks.liveness, name, ask)
+		})
 	}
 	if e.cfg.Chats != nil || e.cfg.Contacts != nil {
 		f.Now = e.now()
@@ -266,16 +276,6 @@ func (e *Engine) callDecisionHooks(ctx context.Context, en *entry, ev Event,
 	return !e.closed.Load()
 }
 
-// callLiveness calls the hook Liveness. It returns the registrations that have
-// a session on another node.
-func (h *hostCode) callLiveness(ctx context.Context, account string) []Key {
-	ask := func(ctx context.Context) ([]Key, error) {
-		return h.cfg.Liveness.Elsewhere(ctx, account)
-	}
-	keys, _ := askHook(ctx, h, &h.hooks.liveness, account, ask)
-	return keys
-}
-
 // callVetoStanza calls Vetoer.VetoStanza and returns its reason for a veto. It
 // returns "" if there is no veto, or if the call has failed.
 func (h *hostCode) callVetoStanza(ctx context.Context, r Registration, st Stanza) string {
@@ -291,9 +291,19 @@ func (h *hostCode) callChatHooks(ctx context.Context, account string,
 		if h.cfg.Chats == nil && !q.Contact {
 			continue
 		}
-		info, err := h.callChats(ctx, account, q.Chat)
+		var info ChatInfo
+		var err error
+		if h.cfg.Chats != nil {
+			ask := func(ctx context.Context) (ChatInfo, error) {
+				return h.cfg.Chats.Chat(ctx, account, q.Chat)
+			}
+			info, err = askHook(ctx, h, &h.hooks.chats, account, ask)
+		}
 		if q.Contact && h.cfg.Contacts != nil {
-			if isContact, err := h.callContacts(ctx, account, q.Chat); err == nil {
+			ask := func(ctx context.Context) (bool, error) {
+				return h.cfg.Contacts.Contact(ctx, account, q.Chat)
+			}
+			if isContact, err := askHook(ctx, h, &h.hooks.contacts, account, ask); err == nil {
 				info.Contact = FactOf(isContact)
 			}
 		}
@@ -302,57 +312,12 @@ func (h *hostCode) callChatHooks(ctx context.Context, account string,
 	return answers
 }
 
-// callChats calls the hook Chats, if there is one.
-func (h *hostCode) callChats(ctx context.Context, account, chat string) (ChatInfo, error) {
-	if h.cfg.Chats == nil {
-		return ChatInfo{}, nil
-	}
-	ask := func(ctx context.Context) (ChatInfo, error) {
-		return h.cfg.Chats.Chat(ctx, account, chat)
-	}
-	return askHook(ctx, h, &h.hooks.chats, account, ask)
-}
-
-// callContacts calls the hook Contacts.
-func (h *hostCode) callContacts(ctx context.Context, account, jid string) (bool, error) {
-	ask := func(ctx context.Context) (bool, error) {
-		return h.cfg.Contacts.Contact(ctx, account, jid)
-	}
-	return askHook(ctx, h, &h.hooks.contacts, account, ask)
-}
-
 // This part reports what has happened to the Observer, Resumption and the
 // Logger.
 //
 // Each of them has a hostcall.Queue, which keeps the calls for an account in
 // order. The methods below only add calls to these queues. They are called
 // while the account is locked, and copy what can change afterwards.
-
-// observer is an Observer with the queue through which it is called.
-type observer struct {
-	Observer
-	queue *hostcall.Queue
-}
-
-// setObservers sets h.observers and h.reportsDecisions.
-func (h *hostCode) setObservers() {
-	add := func(queue *hostcall.Queue, parts ...*Observer) {
-		if len(parts) > 0 {
-			o := &observer{*Observers(parts...), queue}
-			h.observers = append(h.observers, o)
-			h.reportsDecisions = h.reportsDecisions || o.Decided != nil
-		}
-	}
-	quick := h.cfg.Observer.selectParts(true)
-	if slow := h.cfg.Observer.selectParts(false); len(slow) > 0 {
-		add(&h.hooks.observer, append(quick, slow...)...) // so their calls do not overlap
-	} else {
-		add(&h.hooks.quick, quick...)
-	}
-	if h.logsDecisions {
-		add(&h.hooks.logger, &Observer{Decided: h.logDecision})
-	}
-}
 
 // post makes a call for an account in the background.
 func post(q *hostcall.Queue, account string, call func()) {
@@ -373,10 +338,8 @@ func (h *hostCode) waitForReports(ctx context.Context, account string) {
 // reportStart calls Observer.Started, and logs the settings that are valid, but
 // probably mistakes.
 func (h *hostCode) reportStart() {
-	for _, o := range h.observers {
-		if o.Started != nil {
-			post(o.queue, "", func() { o.Started(h.start, h.cfg.Host, h.cfg.Policy) })
-		}
+	if h.observer.Started != nil {
+		post(h.reports, "", func() { h.observer.Started(h.start, h.cfg.Host, h.cfg.Policy) })
 	}
 	h.waitForReports(h.ctx, "")
 	h.warnOfSettings()
@@ -391,15 +354,16 @@ func (h *hostCode) reportDecision(number uint64, at time.Time, ev Event, d *Deci
 		return
 	}
 	evCopy := copyEvent(ev, unedited)
-	for _, o := range h.observers {
-		if o.Decided == nil {
-			continue
-		}
+	if decided := h.observer.Decided; decided != nil {
 		dCopy := d.clone()
-		o.queue.Add(d.Account, "", func() { o.Decided(number, at, evCopy, dCopy, took) })
-		if !o.queue.Quick {
-			o.queue.Start(d.Account)
+		h.reports.Add(d.Account, "", func() { decided(number, at, evCopy, dCopy, took) })
+		if !h.reports.Quick {
+			h.reports.Start(d.Account)
 		}
+	}
+	if h.logsDecisions {
+		dCopy := d.clone()
+		post(&h.hooks.logger, d.Account, func() { h.logDecision(number, evCopy, dCopy) })
 	}
 }
 
@@ -421,11 +385,9 @@ func (h *hostCode) reportAffected(account string, at time.Time, eff *Effects) {
 	if eff.isEmpty() {
 		return
 	}
-	for _, o := range h.observers {
-		if o.Affected != nil {
-			effCopy := eff.clone()
-			post(o.queue, account, func() { o.Affected(account, at, effCopy) })
-		}
+	if h.observer.Affected != nil {
+		effCopy := eff.clone()
+		post(h.reports, account, func() { h.observer.Affected(account, at, effCopy) })
 	}
 	h.logEffects(account, eff)
 }
@@ -433,35 +395,29 @@ func (h *hostCode) reportAffected(account string, at time.Time, eff *Effects) {
 // reportRead reports the registrations that were read for an account. The
 // caller must not change rs afterwards.
 func (h *hostCode) reportRead(account string, at time.Time, rs []Registration) {
-	for _, o := range h.observers {
-		if o.Read != nil {
-			post(o.queue, account, func() { o.Read(account, at, rs) })
-		}
+	if h.observer.Read != nil {
+		post(h.reports, account, func() { h.observer.Read(account, at, rs) })
 	}
 }
 
 // reportStored reports the result of a call of the Store.
 func (h *hostCode) reportStored(account string, at time.Time, method string, took time.Duration,
 	err error) {
-	for _, o := range h.observers {
-		if o.Stored != nil {
-			post(o.queue, account, func() { o.Stored(account, at, method, took, err) })
-		}
+	if h.observer.Stored != nil {
+		post(h.reports, account, func() { h.observer.Stored(account, at, method, took, err) })
 	}
 	const message = "push: store failed"
 	if err != nil && h.cfg.Logger != nil && h.warnings.Admit(message, err) {
-		h.record(account, slog.LevelWarn, message, slog.String("account", account),
+		h.record(account, slog.LevelWarn, message,
 			slog.String("call", method), slog.Duration("took", took), slog.Any("error", err))
 	}
 }
 
 // reportSent reports that a publish begins.
 func (h *hostCode) reportSent(n Notification, at time.Time) {
-	for _, o := range h.observers {
-		if o.Sent != nil {
-			sent := n
-			post(o.queue, n.Account, func() { o.Sent(at, &sent) })
-		}
+	if h.observer.Sent != nil {
+		sent := n
+		post(h.reports, n.Account, func() { h.observer.Sent(at, &sent) })
 	}
 }
 
@@ -469,11 +425,9 @@ func (h *hostCode) reportSent(n Notification, at time.Time) {
 func (h *hostCode) reportReplied(n *Notification, reply Reply, res Result, at time.Time,
 	took time.Duration) {
 	h.logReply(n, reply, res, took)
-	for _, o := range h.observers {
-		if o.Replied != nil {
-			sent, reply, res := *n, reply, res // only these copies escape to the heap
-			post(o.queue, n.Account, func() { o.Replied(at, &sent, reply, res, took) })
-		}
+	if h.observer.Replied != nil {
+		sent, reply, res := *n, reply, res // only these copies escape to the heap
+		post(h.reports, n.Account, func() { h.observer.Replied(at, &sent, reply, res, took) })
 	}
 }
 
@@ -482,6 +436,7 @@ func (h *hostCode) reportReplied(n *Notification, reply Reply, res Result, at ti
 // record logs a record for an account in the background.
 func (h *hostCode) record(account string, level slog.Level, text string, attrs ...slog.Attr) {
 	if h.cfg.Logger != nil {
+		attrs = slices.Insert(attrs, 0, slog.String("account", account))
 		post(&h.hooks.logger, account, func() {
 			h.log.LogAttrs(context.Background(), level, text, attrs...)
 		})
@@ -510,8 +465,7 @@ func (h *hostCode) logSummary(ctx context.Context, s summary.Summary) {
 // summary.
 func (h *hostCode) warn(text, account string, err error) {
 	if h.cfg.Logger != nil && h.warnings.Admit(text, err) {
-		h.record(account, slog.LevelWarn, text, slog.String("account", account),
-			slog.Any("error", err))
+		h.record(account, slog.LevelWarn, text, slog.Any("error", err))
 		h.hooks.logger.Wait(h.ctx, account)
 	}
 }
@@ -521,23 +475,20 @@ func (h *hostCode) logEffects(account string, eff *Effects) {
 	if h.cfg.Logger == nil {
 		return
 	}
-	for i := range eff.Changes {
-		c := &eff.Changes[i]
+	for _, c := range eff.Changes {
 		level := slog.LevelInfo
 		if c.Kind == ChangeDisabled {
 			level = slog.LevelWarn
 		}
 		h.record(account, level, "push: registration "+c.Kind.String(),
-			slog.String("account", account), slog.String("service", c.Service),
-			slog.String("node", c.Node), slog.String("reason", c.Reason.String()),
-			slog.String("detail", c.Detail))
+			slog.String("service", c.Service), slog.String("node", c.Node),
+			slog.String("reason", c.Reason.String()), slog.String("detail", c.Detail))
 	}
-	for i := range eff.Drops {
-		d := &eff.Drops[i]
+	for _, d := range eff.Drops {
 		h.record(account, slog.LevelInfo, "push: notification dropped",
-			slog.String("account", account), slog.String("service", d.Service),
-			slog.String("node", d.Node), slog.String("class", d.Class.String()),
-			slog.Int("stanzas", d.Count), slog.String("reason", d.Reason.String()))
+			slog.String("service", d.Service), slog.String("node", d.Node),
+			slog.String("class", d.Class.String()), slog.Int("stanzas", d.Count),
+			slog.String("reason", d.Reason.String()))
 	}
 }
 
@@ -553,12 +504,11 @@ func (h *hostCode) logReply(n *Notification, reply Reply, res Result, took time.
 	case reply.Failure == ErrNoWayBack && res.RetryAt.IsZero():
 		level = slog.LevelWarn // only the operator can make replies possible
 	}
-	account := slog.String("account", n.Account)
 	service := slog.String("service", n.Service)
 	node := slog.String("node", n.Node)
 	text := slog.String("text", reply.Detail)
 	attrs := []slog.Attr{
-		account, service, node,
+		service, node,
 		slog.String("class", n.Class.String()),
 		slog.Int("stanzas", n.Count),
 		slog.Int("try", n.Try),
@@ -571,7 +521,7 @@ func (h *hostCode) logReply(n *Notification, reply Reply, res Result, took time.
 	h.record(n.Account, level, "push: publish "+res.Outcome.String(), attrs...)
 	if res.DeviceProblem {
 		const message = "push: the push service accepts other devices, but not this one"
-		h.record(n.Account, slog.LevelWarn, message, account, service, node, text)
+		h.record(n.Account, slog.LevelWarn, message, service, node, text)
 	}
 }
 
@@ -592,22 +542,23 @@ func (r Reply) problem() string {
 	return words.Cut(r.Condition, 64)
 }
 
-// logDecision writes the records for a Decision. It is called as an Observer.
-func (h *hostCode) logDecision(number uint64, _ time.Time, ev Event, d *Decision, _ time.Duration) {
-	ctx := context.Background()
-	if len(d.Verdicts) == 0 {
-		h.log.LogAttrs(ctx, slog.LevelDebug, "push: decision", slog.String("account", d.Account),
-			slog.String("event", ev.Name()),
-			slog.Uint64("number", number), slog.Bool("notify", false),
-			slog.String("reason", d.Reason.String()))
+// logDecision writes the records for a Decision.
+func (h *hostCode) logDecision(number uint64, ev Event, d *Decision) {
+	write := func(attrs ...slog.Attr) {
+		event := []slog.Attr{
+			slog.String("account", d.Account), slog.String("event", ev.Name()),
+			slog.Uint64("number", number),
+		}
+		h.log.LogAttrs(context.Background(), slog.LevelDebug, "push: decision",
+			append(event, attrs...)...)
 	}
-	for i := range d.Verdicts {
-		v := &d.Verdicts[i]
-		h.log.LogAttrs(ctx, slog.LevelDebug, "push: decision", slog.String("account", d.Account),
-			slog.String("event", ev.Name()),
-			slog.Uint64("number", number), slog.String("service", v.Service),
-			slog.String("node", v.Node), slog.Bool("notify", v.Notify),
-			slog.String("class", v.Class.String()), slog.String("rule", v.Rule.String()),
-			slog.String("reason", v.Reason.String()), slog.Int("stanzas", v.Count))
+	if len(d.Verdicts) == 0 {
+		write(slog.Bool("notify", false), slog.String("reason", d.Reason.String()))
+	}
+	for _, v := range d.Verdicts {
+		write(slog.String("service", v.Service), slog.String("node", v.Node),
+			slog.Bool("notify", v.Notify), slog.String("class", v.Class.String()),
+			slog.String("rule", v.Rule.String()), slog.String("reason", v.Reason.String()),
+			slog.Int("stanzas", v.Count))
 	}
 }

@@ -66,26 +66,6 @@ func TestSubjectAndNeeds(t *testing.T) {
 	}
 }
 
-// TestHealthUpdateKeepsFields checks that no field of an Update is lost while
-// it waits for the Store, including fields that are added later.
-func TestHealthUpdateKeepsFields(t *testing.T) {
-	var u Update
-	for field, v := range reflect.ValueOf(&u).Elem().Fields() {
-		switch {
-		case field.Name == "Succeeded": // resets the other fields
-		case v.CanInt():
-			v.SetInt(1)
-		case v.Kind() == reflect.String:
-			v.SetString("text")
-		default:
-			v.Set(reflect.ValueOf(time.Unix(1, 0)))
-		}
-	}
-	var up healthUpdate
-	up.add(u)
-	expect(t, "up.updates()", up.updates(), []Update{u})
-}
-
 // TestDecisionReset checks that a reused Decision keeps no data of the previous
 // event in memory.
 func TestDecisionReset(t *testing.T) {
@@ -127,32 +107,11 @@ func TestPolicyWithDefaults(t *testing.T) {
 	}
 }
 
-// TestHealthUpdate checks how a healthUpdate combines changes. It adds up
-// errors and keeps the time of the first failure. A success replaces all
-// earlier changes.
-func TestHealthUpdate(t *testing.T) {
-	at := func(s int64) time.Time { return time.Unix(s, 0) }
-	var up healthUpdate
-	for _, c := range []struct{ add, want []Update }{
-		{[]Update{{Failing: at(1)}, {Errors: 1}, {Errors: 1, Refusals: 1, Failing: at(2)}, {Refusals: 1}}, []Update{{Errors: 2, Refusals: 2, Failing: at(1)}}},
-		{[]Update{{Succeeded: at(3)}}, []Update{{Succeeded: at(3)}}},
-		{[]Update{{Disabled: at(4), Cause: "gone"}, {Failing: at(5)}}, []Update{{Succeeded: at(3)}, {Disabled: at(4), Cause: "gone", Failing: at(5)}}},
-	} {
-		for _, u := range c.add {
-			up.add(u)
-		}
-		expect(t, "up.updates()", up.updates(), c.want)
-	}
-	expect(t, "up.apply(Health{Errors: 7})", up.apply(Health{Errors: 7}),
-		Health{Succeeded: at(3), Disabled: at(4), Cause: "gone", Failing: at(5)})
-}
-
 // TestQueueUpdateLimit checks the limit on health updates while the Store does
 // not work. Beyond the limit, successes are not recorded, but disabled
 // registrations are.
 func TestQueueUpdateLimit(t *testing.T) {
-	e, s, en := new(Engine), &shard{},
-		&entry{Account: *accountWithKeys(0)}
+	e, en := new(Engine), &entry{Account: *accountWithKeys(0)}
 	en.getStoreQueue().nextWrite = time.Unix(1, 0) // the last write has failed
 	e.unwrittenCount.Store(maxUnwritten - 1)
 	last, succeeded, disabled := Key{Node: "last"}, Key{Node: "succeeded"}, Key{Node: "disabled"}
@@ -160,15 +119,11 @@ func TestQueueUpdateLimit(t *testing.T) {
 	e.queueUpdate(en, succeeded, Update{Succeeded: time.Unix(1, 0)})
 	e.queueUpdate(en, disabled, Update{Disabled: time.Unix(1, 0)})
 	e.queueUpdate(en, last, Update{Succeeded: time.Unix(2, 0)})
-	expect(t, "en.storeQueue.unwritten", en.storeQueue.unwritten, []healthUpdate{
-		{key: last, lastSuccess: time.Unix(2, 0)},
-		{key: disabled, sinceSuccess: Update{Disabled: time.Unix(1, 0)}},
+	expect(t, "en.storeQueue.unwritten", en.storeQueue.unwritten, []*healthUpdate{
+		{disabled, Update{Disabled: time.Unix(1, 0)}},
+		{last, Update{Succeeded: time.Unix(2, 0)}},
 	})
 	expect(t, "e.unwrittenCount", e.unwrittenCount.Load(), maxUnwritten+1)
-
-	other := &entry{Account: *accountWithKeys(0)}
-	e.queueUpdate(s, other, succeeded, Update{Succeeded: time.Unix(1, 0)})
-	expect(t, "the queue of an account whose success is not recorded", other.storeQueue, nil)
 }
 
 // TestHasDetails checks the shortcut with which detailsOf avoids an allocation.
