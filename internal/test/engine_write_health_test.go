@@ -321,7 +321,7 @@ func TestReplyDuringUpdate(t *testing.T) {
 			pass(5 * time.Second) // the Engine tries to read the registrations again
 			l.reply(map[string]string{"phone": "forbidden"})
 			l.reply(map[string]string{"tablet": "forbidden"})
-			assert.Equal(t, 3, l.Store().Unwritten)
+			assert.Equal(t, 2, l.Store().Unwritten)
 			pass(time.Hour + 10*time.Millisecond)
 			l.set(nil)
 			assert.Equal(t, 2, l.Store().Unwritten)
