@@ -1,0 +1,504 @@
+package push
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"hash/maphash"
+	"reflect"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+	"weak"
+)
+
+// This file stores snapshots in a Keeper, and restores them at the start.
+//
+// If the Store is a Keeper, it also stores snapshots of accounts (see
+// snapshot.go). A snapshot contains the account's unsent notifications, so that
+// the next Engine can send them after a restart.
+//
+// While the Engine runs, updateSnapshot stores the snapshots that Config.Keep
+// requires. Close calls storeSnapshots for the rest. When the next Engine is
+// first used, startRestore restores the accounts from the snapshots.
+
+// storedSnapshot describes the snapshot of an account in the Keeper. The
+// shard's mu guards the fields.
+type storedSnapshot struct {
+	// updateAt is the time of the next update. It is zero while isDue is set,
+	// and if no update is necessary.
+	updateAt instant
+	// checksum is the checksum of the stored snapshot. It is zero if the last
+	// update failed, because the content is then unknown.
+	checksum uint32
+	exists   bool // the Keeper has a snapshot
+	isDue    bool // the next round of writes updates it
+	// justChecked is set when keepCall has found that the stored snapshot is
+	// current. The next call of scheduleSnapshot must not schedule an update.
+	justChecked bool
+	// forHistory makes Close store a snapshot even if the account has no unsent
+	// notifications (see selectHistories).
+	forHistory bool
+}
+
+// isBusy reports whether the Keeper has a snapshot or is being called. The
+// account then stays in memory, so that the snapshot is deleted when it is no
+// longer needed.
+func (k *storedSnapshot) isBusy() bool { return k.exists || k.isDue }
+
+// snapshotInterval is the minimum time between two updates of an account's
+// snapshot.
+const snapshotInterval = time.Second
+
+// scheduleSnapshot sets the time of the next update of an account's snapshot.
+// The shard's mu must be held.
+func (e *Engine) scheduleSnapshot(en *entry, now time.Time) {
+	snap := &en.stored
+	if snap.isDue || snap.justChecked {
+		snap.justChecked = false
+		return
+	}
+	switch unsent := e.needsSnapshot(en); {
+	case !unsent && !snap.exists, !e.mayKeep(en):
+		snap.updateAt = 0
+	case snap.updateAt != 0: // already scheduled
+	case !unsent: // delete the snapshot
+		snap.updateAt = toInstant(now)
+	case snap.exists && e.closing.Load(): // Close will update it
+	case snap.exists:
+		snap.updateAt = toInstant(now.Add(snapshotInterval))
+	case e.cfg.Keep == KeepAll:
+		snap.updateAt = toInstant(now)
+	case e.cfg.Keep == KeepLate:
+		// Most notifications are sent before this time, and need no snapshot.
+		usual := max(e.policy.MinInterval, e.policy.Delay)
+		snap.updateAt = toInstant(now.Add(usual + snapshotInterval))
+	}
+}
+
+// needsSnapshot reports whether the account has something to store. The shard's
+// mu must be held.
+func (e *Engine) needsSnapshot(en *entry) bool {
+	return en.hasUnsent() || en.stored.forHistory || e.cfg.Keep == KeepAll && en.hasHistory(e.now())
+}
+
+// snapshotSeed is the seed for the checksums of snapshots.
+var snapshotSeed = maphash.MakeSeed()
+
+// updateSnapshot lets the next round of writes update the snapshot of an
+// account. The shard's mu must be held.
+func (e *Engine) updateSnapshot(en *entry) {
+	en.stored.isDue = true
+	en.stored.updateAt = 0
+	e.startWrite(en)
+}
+
+// keepCall returns the call that stores a new snapshot of an account. If the
+// account has nothing to store, the call deletes the stored snapshot. keepCall
+// returns nil if no call is necessary. The shard's mu must be held.
+func (e *Engine) keepCall(en *entry) *storeCall {
+	snap := &en.stored
+	if !snap.isDue {
+		return nil
+	}
+	var state []byte
+	var sum uint32
+	if e.needsSnapshot(en) {
+		state, sum = en.snapshot()
+	}
+	snap.justChecked = state != nil && sum == snap.checksum
+	if snap.justChecked || state == nil && !snap.exists || !e.mayKeep(en) {
+		snap.isDue = false
+		return nil
+	}
+	name := en.name
+	return &storeCall{
+		hook: &e.hooks.keep,
+		ctx:  e.ctx,
+		run:  func(ctx context.Context) error { return e.keeper.Keep(ctx, name, state) },
+		apply: func(err error) {
+			if err != nil { // the Keeper may have made the change nevertheless
+				snap.exists = snap.exists || state != nil
+				snap.checksum = 0
+				en.storeQueue.writeFailed = true
+				return
+			}
+			snap.isDue = false
+			snap.exists = state != nil
+			snap.checksum = sum
+		},
+	}
+}
+
+// mayKeep reports whether the Engine may replace the account's snapshot. One
+// that has not been restored yet can contain notifications. So only Close
+// replaces it, and only to save others. The shard's mu must be held.
+func (e *Engine) mayKeep(en *entry) bool {
+	return e.restoring.complete.Load() || en.stored.exists || e.closing.Load() && en.hasUnsent()
+}
+
+// snapshot returns a snapshot of the account and its checksum. The shard's mu
+// must be held.
+func (en *entry) snapshot() (state []byte, sum uint32) {
+	state, _ = en.AppendBinary(nil) // AppendBinary always returns a nil error
+	return state, uint32(maphash.Bytes(snapshotSeed, state))
+}
+
+// isSnapshotCurrent reports whether the Keeper has a snapshot of the account
+// that is not outdated. The shard's mu must be held.
+func (en *entry) isSnapshotCurrent() bool {
+	if !en.stored.exists {
+		return false
+	}
+	_, sum := en.snapshot()
+	return sum == en.stored.checksum
+}
+
+// mustUpdateSnapshot reports whether updateSnapshots must still store or delete
+// the account's snapshot. The shard's mu must be held.
+func (e *Engine) mustUpdateSnapshot(en *entry) bool {
+	if e.needsSnapshot(en) {
+		return !en.isSnapshotCurrent() && e.mayKeep(en)
+	}
+	return en.stored.exists
+}
+
+// The history of an account lists the stanzas that have notified its devices.
+// The host may raise events for these stanzas again after a restart. Without
+// the history, the next Engine would notify the device twice. With KeepAll, the
+// Engine stores all histories while it runs. Otherwise Close stores those of
+// some accounts. These limits keep Close fast.
+const (
+	maxHistories    = 10_000          // accounts
+	maxHistoryBytes = 16 << 20        // their estimated size
+	historyTime     = 5 * time.Second // to store them
+)
+
+// hasHistory reports whether a device was notified of a stanza that may still
+// be in the queue of a session. The session can be connected or hibernated. It
+// can also have ended a short time ago, because the host then stores its queue
+// offline. The shard's mu must be held.
+func (en *entry) hasHistory(now time.Time) bool {
+	justEnded := en.sessionJustEnded(now)
+	// The queue of a hibernated session can also notify other devices. When the
+	// session ends, the host stores the queue or delivers it elsewhere.
+	hibernated := slices.ContainsFunc(en.sessions, (*session).hibernated)
+	for _, r := range en.regs {
+		if en.isConnected(r) || hibernated || justEnded {
+			if r.waitsForObsolete() {
+				return true
+			}
+			for s := range r.notified.Newest() {
+				if hibernated || s.Hash&noRepeat == 0 {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// estimatedSize returns about the size of the account's snapshot, in bytes. The
+// shard's mu must be held.
+func (en *entry) estimatedSize() (size int) {
+	for _, r := range en.regs {
+		size += 256 + 10*r.notified.Len() + 30*len(r.deliveries)
+	}
+	return size + 28*len(en.recent)
+}
+
+// storeSnapshots is called by Close. It stores the unsent notifications, and
+// deletes the snapshots that are no longer needed. The histories follow after
+// that, or after half of the time until the deadline of ctx. storeSnapshots
+// returns when ctx ends, even if it has not stored everything.
+func (e *Engine) storeSnapshots(ctx context.Context) {
+	// Other calls must occupy neither an account nor the slots.
+	e.endStoreCalls()
+	e.writes.Widen(maxHangingStoreCalls)
+	end, _ := ctx.Deadline()
+	isDone := e.updateSnapshots(ctx, time.Until(end)/2)
+	e.selectHistories()
+	limit := time.Until(end)
+	if isDone {
+		limit = historyTime
+	}
+	e.updateSnapshots(ctx, limit)
+}
+
+// selectHistories sets storedSnapshot.forHistory for the accounts whose
+// histories must be stored. If there are too many, it prefers the accounts that
+// were active last.
+func (e *Engine) selectHistories() {
+	type candidate struct {
+		en   *entry
+		at   instant
+		size int
+	}
+	var all []candidate
+	for en := range e.accounts {
+		if !e.needsSnapshot(en) && en.hasHistory(e.now()) {
+			all = append(all, candidate{en, en.lastRemembered, en.estimatedSize()})
+		}
+	}
+	slices.SortFunc(all, func(a, b candidate) int { return cmp.Compare(b.at, a.at) })
+	size := 0
+	for i, c := range all {
+		size += c.size
+		if i == maxHistories || size > maxHistoryBytes {
+			break
+		}
+		c.en.shard.mu.Lock()
+		c.en.stored.forHistory = true
+		c.en.shard.mu.Unlock()
+	}
+}
+
+// updateSnapshots calls updateSnapshot for all accounts that need it. It
+// returns true when all snapshots are up to date. It returns false if ctx ends
+// or the time limit passes first.
+func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) bool {
+	ctx, stop := context.WithTimeout(ctx, limit)
+	defer stop()
+	for en := range e.accounts {
+		if l := en.storeQueue; l != nil { // try again after earlier errors
+			l.nextWrite = time.Time{}
+			l.writeFails = 0
+		}
+	}
+	for {
+		began := time.Now()
+		isDone := true
+		for en := range e.accounts {
+			if en.stored.isDue || e.mustUpdateSnapshot(en) {
+				isDone = false
+				e.updateSnapshot(en)
+			}
+		}
+		if isDone {
+			return true
+		}
+		select {
+		case <-ctx.Done():
+			return false
+		case <-e.ops.idle:
+		case <-time.After(10*time.Millisecond + 2*time.Since(began)):
+		}
+	}
+}
+
+// This part restores the accounts from the snapshots that the previous Engine
+// has stored in the Keeper.
+
+// restoreAfter is how long after New an unused Engine calls startRestore.
+const restoreAfter = time.Second
+
+// restoreProgress describes what restoreAll has done so far.
+type restoreProgress struct {
+	waiting atomic.Bool // there is a Keeper, and startRestore has not been called
+	timer   *time.Timer // calls startRestore, or nil
+
+	// readsAllowed is set when the Engine may read registrations from the
+	// Store. See restoreAll.
+	readsAllowed     atomic.Bool
+	readsAllowedChan chan struct{} // closed when readsAllowed is set
+
+	restored atomic.Int64 // accounts that were restored
+	failed   atomic.Int64 // accounts that could not be restored
+	complete atomic.Bool  // the Keeper has returned all snapshots
+}
+
+// planRestore is called by New. It leaves the start to the first use of the
+// Engine, or to a timer.
+func (e *Engine) planRestore() {
+	e.restoring.readsAllowedChan = make(chan struct{})
+	if e.keeper == nil {
+		e.restoring.allowReads()
+		return
+	}
+	e.ops.add(1) // for restoreAll
+	e.restoring.waiting.Store(true)
+	e.restoring.timer = time.AfterFunc(restoreAfter, e.startRestore)
+}
+
+// startRestore calls restoreAll, unless it has been called before. It uses a
+// new goroutine if the Keeper can block.
+func (e *Engine) startRestore() {
+	if !e.restoring.waiting.Swap(false) {
+		return
+	}
+	if _, ok := e.keeper.(*MemoryStore); ok {
+		e.restoreAll() // a MemoryStore never blocks
+	} else {
+		go e.restoreAll()
+	}
+}
+
+// allowReads sets readsAllowed.
+func (p *restoreProgress) allowReads() {
+	if !p.readsAllowed.Swap(true) {
+		close(p.readsAllowedChan)
+	}
+}
+
+// restoreAll restores the accounts from the snapshots in the Keeper. After an
+// error, it tries again until the Engine is closed. The caller must have called
+// e.ops.add(1). restoreAll takes that back after the first try, because Close
+// does not wait for further ones.
+//
+// An account must be restored before its registrations are read. So the Engine
+// reads no registrations at first, and events have to wait. To limit this
+// delay, the Engine starts to read registrations after Config.StoreTimeout or
+// after the second error, whichever is earlier. If the registrations of an
+// account are read before it is restored, it only adopts the notifications of
+// its snapshot. Its phones can then ring twice.
+func (e *Engine) restoreAll() {
+	timer := time.AfterFunc(e.cfg.StoreTimeout, e.restoring.allowReads)
+	defer timer.Stop()
+	defer e.restoring.allowReads()
+	seen := make(map[string]bool)
+	for n := 1; ; n++ {
+		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
+		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
+		e.restoring.complete.Store(err == nil)
+		switch n {
+		case 1:
+			e.ops.add(-1)
+		case 2:
+			e.restoring.allowReads()
+		}
+		if err == nil || e.ctx.Err() != nil {
+			for en := range e.accounts { // see mayKeep
+				e.reschedule(en)
+			}
+			return
+		}
+		e.warn("push: stored notifications cannot be read", "", err)
+		select {
+		case <-time.After(retryIn(n)):
+		case <-e.ctx.Done():
+			return
+		}
+	}
+}
+
+// restoreUnseen restores the accounts that are not in seen, and adds them to
+// it. The argument limit is the time for each snapshot.
+func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error {
+	ctx, cancel := context.WithCancel(e.ctx)
+	defer cancel()
+	timer := time.AfterFunc(limit, cancel)
+	defer timer.Stop()
+	for k, err := range e.keeper.Kept(ctx) {
+		if err != nil {
+			return err
+		}
+		timer.Reset(limit)
+		if !seen[k.Account] {
+			seen[k.Account] = true
+			e.restoreOne(k)
+		}
+	}
+	return nil
+}
+
+// restoreOne restores the account of a snapshot.
+func (e *Engine) restoreOne(k Kept) {
+	now := e.now()
+	a, err := RestoreAccount(k.Account, e.policy, k.State)
+	if err != nil {
+		e.warn("push: stored notifications of an account cannot be read", k.Account, err)
+		e.restoring.failed.Add(1)
+		return
+	}
+	var eff Effects
+	a.closeRestoredSessions(now, &eff)
+	s := e.shard(k.Account)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	en := s.accounts.Get(k.Account)
+	if en == nil {
+		en = s.addAccount(e, k.Account)
+	}
+	e.restoring.restored.Add(1)
+	en.stored.exists = true
+	if en.Loaded() { // the Engine may already have made Decisions
+		en.adopt(a, now, &eff)
+	} else {
+		a.sessions = en.sessions // the sessions that were opened since New was called
+		en.Account = *a
+		en.restored = true
+	}
+	e.affected(en, now, &eff)
+	if en.restored && en.hasUnsent() {
+		e.startRead(en)
+	}
+	e.reschedule(en)
+}
+
+// adopt takes over the pending notifications of old, which is an earlier state
+// of the same account.
+func (a *Account) adopt(old *Account, now time.Time, eff *Effects) {
+	old.Interrupted(now, eff)
+	for _, o := range old.regs {
+		r := a.find(o.Key)
+		if r == nil {
+			o.drop(o.pace.takeAll(), ReasonRemoved, "", eff)
+		} else if len(o.pace.waiting) > 0 {
+			r.unread += o.unread
+			r.pace.waiting = mergeBatches(o.pace.waiting, r.pace.waiting, a.policy)
+			r.pace.schedule(toInstant(now), 0)
+		}
+	}
+}
+
+// This part makes sure that only one Engine of a process uses a Keeper.
+
+// keeperClaims contains the Engine that uses each Keeper of this process. The
+// pointers are weak, so that an Engine that was not closed can still be garbage
+// collected.
+var keeperClaims = struct {
+	sync.Mutex
+	of map[Keeper]weak.Pointer[Engine]
+}{of: make(map[Keeper]weak.Pointer[Engine])}
+
+// errClaimed is returned by New if another open Engine uses the Keeper.
+var errClaimed = errors.New("push: Config.Store is a Keeper that another open Engine uses, " +
+	"and both would send the stored notifications; close that Engine first, or give each " +
+	"Engine its own Store, or one that is not a Keeper: struct{ push.Store }{store}")
+
+// claim reserves the Keeper for e, if there is one. It returns an error if
+// another open Engine uses the Keeper, because both would send the stored
+// notifications and overwrite each other's snapshots.
+//
+// claim cannot detect Engines of other processes. If several processes share a
+// database, the operator must separate them, for example with the field Owner
+// of sqlstore's Options.
+func (e *Engine) claim() error {
+	k := e.keeper
+	if k == nil || !reflect.ValueOf(k).Comparable() {
+		return nil
+	}
+	keeperClaims.Lock()
+	defer keeperClaims.Unlock()
+	if o := keeperClaims.of[k].Value(); o != nil && !o.closed.Load() {
+		return errClaimed
+	}
+	own := weak.Make(e)
+	keeperClaims.of[k] = own
+	runtime.AddCleanup(e, func(own weak.Pointer[Engine]) { unclaim(k, own) }, own)
+	return nil
+}
+
+// unclaim releases the Keeper k if it is reserved for the Engine own.
+func unclaim(k Keeper, own weak.Pointer[Engine]) {
+	if !reflect.ValueOf(k).Comparable() {
+		return
+	}
+	keeperClaims.Lock()
+	defer keeperClaims.Unlock()
+	if keeperClaims.of[k] == own {
+		delete(keeperClaims.of, k)
+	}
+}
