@@ -352,6 +352,9 @@ func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error))
 		ctx:  e.storeCtx,
 		run: func(ctx context.Context) (err error) {
 			<-e.restoring.readsAllowedChan
+			if e.closed.Load() {
+				return ErrClosed
+			}
 			began = e.now()
 			rs, err = e.cfg.Store.List(ctx, name)
 			return err

@@ -426,8 +426,9 @@ func (h *hostCode) reportReplied(n *Notification, reply Reply, res Result, at ti
 	took time.Duration) {
 	h.logReply(n, reply, res, took)
 	if h.observer.Replied != nil {
-		sent, reply, res := *n, reply, res // only these copies escape to the heap
-		post(h.reports, n.Account, func() { h.observer.Replied(at, &sent, reply, res, took) })
+		sent := *n
+		result := res // so res itself does not escape to the heap
+		post(h.reports, n.Account, func() { h.observer.Replied(at, &sent, reply, result, took) })
 	}
 }
 
