@@ -22,9 +22,10 @@ import (
 // Router.Limit allows. The publish was not sent. It wraps ErrUnsendable.
 var ErrTooManyOpen = fmt.Errorf("push: %w: too many publishes wait for a reply", ErrUnsendable)
 
-// ErrWebPush is returned by a Publisher for a registration with a Web Push
-// endpoint (Key.IsWebPush) if the host does not use package webpush. It counts
-// as a refusal. The registration is disabled if that continues for long.
+// ErrWebPush is only for implementations of [Publisher]. It is returned for a
+// registration with a Web Push endpoint (Key.IsWebPush) if the host does not
+// use package webpush. It counts as a refusal. The registration is disabled if
+// that continues for long.
 var ErrWebPush = fmt.Errorf(
 	"push: the registration has a Web Push endpoint, which only package webpush publishes to: %w",
 	&ReplyError{Type: "cancel", Condition: "not-allowed"})

@@ -86,7 +86,7 @@ func TestOperatorsQuestions(t *testing.T) {
 		{"Is it us, or the app’s push service?", func(a *asker) {
 			a.click(`#first a[href^="service"]`)
 		},
-			[]string{"Other push services answer, so this server’s own connection works. The problem is at this push service, or on the way to it."}, ""},
+			[]string{"Other push services answer, so the problem is at this one, or on the way."}, ""},
 	} {
 		s.do(goTo(s.url), ready("#picture"))
 		a := &asker{site: s}
