@@ -313,7 +313,9 @@ func (a *attempt) stopLender() {
 }
 
 // awaitSlot is called when an attempt is ready. If the attempt has lent its
-// slot, awaitSlot waits for another one, but not longer than freshFor.
+// slot, awaitSlot waits for another one, but not longer than freshFor. It
+// reports whether the attempt has a slot, and if not, whether the service is
+// broken.
 func (d *Dispatcher) awaitSlot(a *attempt) (hasSlot, isBroken bool) {
 	q := a.queue
 	d.mu.Lock()

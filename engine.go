@@ -63,9 +63,9 @@ type Engine struct {
 	closed    atomic.Bool   // the Engine has stopped
 	closeDone chan struct{} // closed when Close has finished
 
-	// storeCtx is the context for calls of the Store, except for the Keeper's.
-	// Close ends it to make room for those. It ends rereadCtx at once, which is
-	// for reads that no event waits for.
+	// storeCtx is the context for calls of the Store. Close ends it before it
+	// calls the Keeper. rereadCtx is the context for reading registrations that
+	// are in memory. Close ends it at once.
 	storeCtx, rereadCtx       context.Context
 	endStoreCalls, endRereads context.CancelFunc
 
@@ -225,7 +225,7 @@ var decisionPool = sync.Pool{New: func() any { return new(Decision) }}
 // service. Events of one account are processed in the order of the calls.
 // Events of concurrent calls may be processed in any order.
 //
-// Handle waits for the Store in two cases:
+// Handle waits for the Store in three cases:
 //
 //   - If the event enables or disables push, the change is durable when Handle
 //     returns nil.
@@ -234,6 +234,8 @@ var decisionPool = sync.Pool{New: func() any { return new(Decision) }}
 //     then, or if ctx ends or the Store fails, Handle returns nil, and the
 //     Decision has ReasonDeferred. The Engine processes the event as soon as
 //     the Store answers. Do not pass the event to Handle again.
+//   - After Refresh or a request to enable push has failed, Handle waits up to
+//     a second for the account's registrations to be read again.
 //
 // Handle waits for each hook of the host until it has a free slot, and then for
 // up to Config.HookTimeout, even if ctx ends earlier. If a hook fails or takes

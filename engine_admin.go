@@ -89,7 +89,7 @@ type StoreStatus struct {
 func (e *Engine) Store() StoreStatus {
 	c := &e.storeStats
 	st := StoreStatus{
-		Away:      e.isStoreAway(),
+		Away:      c.isFailing() || e.isStoreSilent(),
 		Deferred:  int(e.deferredCount.Load()),
 		Unwritten: int(e.unwrittenCount.Load()),
 		Calling:   int(c.activeQueues.Load()),

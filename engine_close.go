@@ -128,7 +128,7 @@ type UnsentError struct {
 	// in order. They can be passed to another Engine.
 	Undecided []Event
 
-	// unkept is the number of further accounts whose snapshots are not current.
+	// unkept is the number of further accounts for which the Keeper has failed.
 	unkept int
 }
 
@@ -147,8 +147,8 @@ func (e *UnsentError) Error() string {
 		text += fmt.Sprintf(" and %d events undecided", len(e.Undecided))
 	}
 	if e.unkept > 0 {
-		text += fmt.Sprintf("; the Keeper has not stored the state of %d accounts, "+
-			"whose phones may ring twice", e.unkept)
+		text += fmt.Sprintf("; the Keeper has failed for %d accounts, "+
+			"whose phones may ring twice or miss an older notification", e.unkept)
 	}
 	return text
 }
@@ -318,14 +318,13 @@ func (e *Engine) eachShard(f func(s *shard)) {
 }
 
 // removeAccounts removes all accounts from memory. It returns an *UnsentError
-// with the notifications that were neither sent nor stored, and the events
-// without a Decision. If there are none, it returns nil.
+// if anything is lost with them, and otherwise nil.
 func (e *Engine) removeAccounts() error {
-	var lost UnsentError
+	lost := UnsentError{unkept: int(e.restoring.replaced.Load())}
 	for en := range e.accounts {
 		lost.Undecided = append(lost.Undecided, e.dropDeferred(en)...)
 		if !en.isSnapshotCurrent() {
-			if (en.stored.exists || en.stored.forHistory) && !en.hasUnsent() {
+			if (en.stored.exists || e.keeper != nil && e.needsSnapshot(en)) && !en.hasUnsent() {
 				lost.unkept++
 			}
 			lost.Unsent = append(lost.Unsent, en.dropUnsent()...)

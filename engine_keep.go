@@ -113,11 +113,13 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 		snap.isDue = false
 		return nil
 	}
-	name := en.name
+	if !snap.exists && !e.restoring.complete.Load() {
+		e.restoring.replaced.Add(1)
+	}
 	return &storeCall{
 		hook: &e.hooks.keep,
 		ctx:  e.ctx,
-		run:  func(ctx context.Context) error { return e.keeper.Keep(ctx, name, state) },
+		run:  func(ctx context.Context) error { return e.keeper.Keep(ctx, en.name, state) },
 		apply: func(err error) {
 			if err != nil { // the Keeper may have made the change nevertheless
 				snap.exists = snap.exists || state != nil
@@ -132,9 +134,10 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 	}
 }
 
-// mayKeep reports whether the Engine may replace the account's snapshot. One
-// that has not been restored yet can contain notifications. So only Close
-// replaces it, and only to save others. The shard's mu must be held.
+// mayKeep reports whether the Engine may store a snapshot of the account. Until
+// Keeper.Kept has succeeded, that could replace an older snapshot whose
+// notifications have not been restored. Only Close takes this risk, and only if
+// the account has unsent notifications. The shard's mu must be held.
 func (e *Engine) mayKeep(en *entry) bool {
 	return e.restoring.complete.Load() || en.stored.exists || e.closing.Load() && en.hasUnsent()
 }
@@ -306,6 +309,7 @@ type restoreProgress struct {
 
 	restored atomic.Int64 // accounts that were restored
 	failed   atomic.Int64 // accounts that could not be restored
+	replaced atomic.Int64 // accounts whose snapshots Close may have replaced unread
 	complete atomic.Bool  // the Keeper has returned all snapshots
 }
 
@@ -358,6 +362,7 @@ func (e *Engine) restoreAll() {
 	defer timer.Stop()
 	defer e.restoring.allowReads()
 	seen := make(map[string]bool)
+	closing := e.rereadCtx.Done()
 	for n := 1; ; n++ {
 		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
 		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
@@ -377,6 +382,8 @@ func (e *Engine) restoreAll() {
 		e.warn("push: stored notifications cannot be read", "", err)
 		select {
 		case <-time.After(retryIn(n)):
+		case <-closing: // one try at once, while Close can still use the result
+			closing = nil
 		case <-e.ctx.Done():
 			return
 		}

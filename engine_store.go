@@ -43,7 +43,7 @@ type storeQueue struct {
 	// readDone is closed when the current read of the registrations has ended.
 	// It is nil if no read is in progress.
 	readDone  chan struct{}
-	readSlot  *line.Task // the place of that read in Engine.reads
+	readSlot  *line.Task // the place of that read in its line
 	nextRead  time.Time  // when to repeat a failed read, or zero
 	readFails int        // consecutive failed reads
 
@@ -116,11 +116,11 @@ func (st *storeStats) record(method string, began time.Time, err error) {
 	}
 }
 
-// isStoreAway reports whether a read is unlikely to end soon, because the Store
-// is failing or has answered nothing for Config.HookTimeout.
-func (e *Engine) isStoreAway() bool {
+// isStoreSilent reports whether the Store has answered nothing for
+// Config.HookTimeout, although a read was awaited.
+func (e *Engine) isStoreSilent() bool {
 	since := instant(e.storeStats.awaitedSince.Load())
-	return e.storeStats.isFailing() || since != 0 && e.now().Sub(since.time()) >= e.cfg.HookTimeout
+	return since != 0 && e.now().Sub(since.time()) >= e.cfg.HookTimeout
 }
 
 // storeSlots limits the reads of registrations, and also the rounds of writes.
@@ -342,7 +342,7 @@ func (l *storeQueue) pausesReads() bool { return l != nil && !l.nextRead.IsZero(
 
 // queueRead queues a call of Store.List, after which the deferred events are
 // decided. The function finished is then called with the Store's error, with
-// The shard's mu held. The slot can be nil. The shard's mu must be held.
+// the shard's mu held. The slot can be nil. The shard's mu must be held.
 func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error)) {
 	var rs []Registration
 	var began time.Time
@@ -429,11 +429,11 @@ func (e *Engine) holdAgain(en *entry, k Key, now time.Time) bool {
 }
 
 // reread starts a read of registrations that are in memory, unless the last one
-// has only just failed. It returns how long to wait for the read. The shard's
+// has only just ended. It returns how long to wait for the read. The shard's
 // mu must be held.
 func (e *Engine) reread(en *entry, isCall bool, now time.Time) time.Duration {
-	hasJustFailed := !en.storeQueue.isReading() && now.Sub(en.holdUntil.time()) < maxHold
-	if e.hasOwnStore || e.closing.Load() || hasJustFailed {
+	hasJustEnded := !en.storeQueue.isReading() && now.Sub(en.holdUntil.time()) < maxHold
+	if e.hasOwnStore || e.closing.Load() || hasJustEnded {
 		return 0
 	}
 	e.startRead(en)
@@ -789,7 +789,7 @@ func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	// Do not wait for the Decision if only earlier events need the
 	// registrations, or if the Store probably does not return them soon.
 	now := e.now()
-	mayAnswerSoon := l.deciding || l.isReading() && !e.isStoreAway()
+	mayAnswerSoon := l.deciding || l.isReading() && !l.late && !e.isStoreSilent()
 	if n&needsRegistrations == 0 || !mayAnswerSoon {
 		p.done.Set(true)
 	} else if !l.deciding {

@@ -223,9 +223,11 @@ type removal struct {
 	reason   Reason
 	decision Decision
 	failed   bool // the rounds of writes have to repeat it
-	// at is when the removal was requested. A repeated removal spares the
-	// registrations that another process has enabled since.
-	at time.Time
+	// at is when the removal was requested. isLate is set if the Store gets it
+	// more than a second later. The removal then spares the registrations that
+	// another process has enabled since.
+	at     time.Time
+	isLate bool
 }
 
 // newRemoval returns the removal for a request. The shard's mu must be held.
@@ -305,10 +307,10 @@ func (rm *removal) names(k Key) bool {
 	return !rm.isEmpty() && rm.key.Names(k) || slices.Contains(rm.duplicates, k)
 }
 
-// spares reports whether r is newer than a repeated removal. A time that is far
+// spares reports whether r is newer than a late removal. A time that is far
 // in the future comes from a wrong clock, and proves nothing.
 func (rm *removal) spares(r Registration) bool {
-	return rm.failed && r.Enabled.After(rm.at) && time.Until(r.Enabled) < time.Minute
+	return rm.isLate && r.Enabled.After(rm.at) && time.Until(r.Enabled) < time.Minute
 }
 
 // selects reports whether the removal applies to r.
@@ -330,6 +332,7 @@ func (e *Engine) removeCall(en *entry, rm *removal) *storeCall {
 		e.applyRemoval(en, rm, nil, nil)
 		return nil
 	}
+	rm.isLate = rm.failed || e.now().Sub(rm.at) > time.Second
 	var removed []Key
 	name := en.name
 	return &storeCall{
@@ -348,11 +351,11 @@ func (e *Engine) removeCall(en *entry, rm *removal) *storeCall {
 	}
 }
 
-// keys returns the arguments for Store.Remove. If the removal is repeated, keys
+// keys returns the arguments for Store.Remove. If the removal is late, keys
 // first asks the Store whether there are registrations to spare.
 func (rm *removal) keys(ctx context.Context, store Store, account string) (keys []Key, err error) {
 	var rs []Registration
-	if rm.failed {
+	if rm.isLate {
 		rs, err = store.List(ctx, account)
 	}
 	if !slices.ContainsFunc(rs, rm.spares) {
@@ -372,7 +375,7 @@ func (e *Engine) applyRemoval(en *entry, rm *removal, removed []Key, err error) 
 	en.shard.registrationChanges.Add(1)
 	e.removeRest(en, rm, removed)
 	l := en.storeQueue
-	if rm.failed && err == nil {
+	if rm.isLate && err == nil {
 		en.readAt = 0 // it may have spared a registration
 	}
 	rm.failed = err != nil
@@ -596,7 +599,7 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 	if en.closedBeforeLoad == nil {
 		return
 	}
-	if !en.storeQueue.pausesReads() && !e.isStoreAway() && e.reads.Waiting() < 3*storeSlots {
+	if !en.storeQueue.pausesReads() && !e.storeStats.isFailing() && e.reads.Waiting() < 3*storeSlots {
 		e.startRead(en)
 	}
 }

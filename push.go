@@ -499,7 +499,8 @@ type Vetoer interface {
 	VetoStanza(r *Registration, st Stanza) string
 	// VetoPublish is called before each publish, possibly from several
 	// goroutines. It can modify n, for example Body or Unread, or set NotBefore
-	// to delay the notification.
+	// to delay the notification. If VetoPublish is slow and the push service is
+	// busy, it can be called again for the same publish, as Unread can.
 	VetoPublish(ctx context.Context, n *Notification) string
 }
 

@@ -94,7 +94,8 @@ type Queue struct {
 	Gate Gate
 	// Slots is the Gate's limit while the service works.
 	Slots int
-	// MaxLent is the number of lent slots beyond which only calls begin.
+	// MaxLent limits the publishes that have lent their slot and are not ready.
+	// Beyond it, only calls begin.
 	MaxLent int
 
 	lanes   [numLanes]list      // each oldest first
@@ -190,7 +191,7 @@ func (q *Queue) first(lane Lane) *Publish {
 			return p
 		}
 	}
-	if q.lent > q.MaxLent && lane != Call {
+	if q.lent-len(q.ready) > q.MaxLent && lane != Call {
 		return nil
 	}
 	return q.lanes[lane].first
@@ -205,7 +206,7 @@ func (q *Queue) newest(lane Lane) *Publish {
 }
 
 // Lend frees the slot of a publish that is not ready to be sent. A publish
-// keeps its slot if it tests a broken service, or if no other could use it.
+// keeps its slot if it tests a broken service, or if takeExtra has returned it.
 func (q *Queue) Lend(p *Publish) {
 	isExtra := p.Lane != Call && q.Gate.InFlight() > q.Slots
 	if slices.Contains(q.sent, p) && !q.Gate.Broken() && !isExtra {

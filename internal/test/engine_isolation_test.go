@@ -124,28 +124,35 @@ func TestFailingStoreIsNotPolled(t *testing.T) {
 	})
 }
 
-// The phone enables push through another process before a removal is repeated.
-func TestRepeatedRemovalSparesNewerRegistration(t *testing.T) {
-	for _, removal := range []Event{
-		PushDisable{Session: SessionID{Account: juliet}, Key: Key{Service: phone.Service}},
-		AccountRemoved{Account: juliet},
+// The phone enables push through another process before the Store gets a removal.
+func TestLateRemovalSparesNewerRegistration(t *testing.T) {
+	failingRemove := func(down *atomic.Bool) double.Hook { return double.Failing(down, "Remove") }
+	disable := PushDisable{Session: SessionID{Account: juliet}, Key: Key{Service: phone.Service}}
+	for _, c := range []struct {
+		removal Event
+		trouble func(down *atomic.Bool) double.Hook
+	}{
+		{disable, failingRemove},
+		{AccountRemoved{Account: juliet}, failingRemove},
+		{disable, func(*atomic.Bool) double.Hook { return double.Slow(130*time.Second, "List") }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			down := on()
-			store := double.NewStore(double.Failing(down, "Remove"))
-			e := newEngine(t, Config{Publisher: accept, Store: store})
+			store := double.NewStore(nil)
+			e := newEngine(t, Config{
+				Publisher: accept, Store: &double.Store{Store: store, Before: c.trouble(down)},
+			})
 			other := newEngine(t, Config{Publisher: accept, Store: store})
 			enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
 			handle(t, other, enable, PushEnable{Session: enable.Session, Key: node("")})
-			_, err := e.Handle(t.Context(), removal)
+			_, _ = e.Handle(t.Context(), Ping{Account: juliet}) // starts a read
+			_, err := e.Handle(t.Context(), c.removal)
 			require.ErrorIs(t, err, ErrStore)
-			pass(2 * time.Minute)
+			pass(time.Minute)
 			down.Store(false)
 			handle(t, other, enable)
-			pass(time.Minute)
+			pass(time.Hour)
 			require.Len(t, stored(t, store, juliet), 1)
-			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-			assert.True(t, d.Notifies())
 			require.NoError(t, e.Close(t.Context()))
 			require.NoError(t, other.Close(t.Context()))
 		})
@@ -208,5 +215,47 @@ func TestKeptFailsForLong(t *testing.T) {
 		pass(time.Minute)
 		assert.Len(t, svc.Take(), 1)
 		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// Close must report a Keeper whose failure can cost a notification, or cause a
+// second one.
+func TestCloseReportsKeeper(t *testing.T) {
+	for method, publisher := range map[string]Publisher{"Keep": accept, "Kept": unreachable} {
+		synctest.Test(t, func(t *testing.T) {
+			store := double.NewStore(double.Hanging(nil, method)).Full()
+			e := newEngine(t, Config{Publisher: publisher, Store: store, Keep: KeepAll})
+			sleeping(t, e, juliet)
+			assert.ErrorContains(t, e.Close(t.Context()), "the Keeper has failed for 1 ", method)
+		})
+	}
+}
+
+// The service holds its replies to second messages back, so that many attempts
+// have lent their slots and wait. One more loan must not stop the others.
+func TestReadyAttemptsBlockNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		e := newEngine(t, Config{Publisher: &svc, Policy: undelayed,
+			Unread: unread(func(account string) (int, error) {
+				time.Sleep(50 * time.Millisecond)
+				if account == "slow@example.com" {
+					time.Sleep(4 * time.Second)
+				}
+				return 1, nil
+			})})
+		raise(t, e, message("m1"), users(200)...)
+		pass(10 * time.Second)
+		svc.SetReply(acceptAfter(19 * time.Second))
+		raise(t, e, message("m2"), users(200)...)
+		pass(time.Second)
+		raise(t, e, message("m1"), "slow@example.com")
+		pass(100 * time.Millisecond)
+		svc.Take()
+		raise(t, e, message("m1"), juliet)
+		pass(200 * time.Millisecond)
+		assert.Equal(t, []string{juliet}, accounts(svc.Take()))
+		pass(time.Hour)
+		closeAtOnce(t, e)
 	})
 }
