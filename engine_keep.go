@@ -119,7 +119,9 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 	return &storeCall{
 		hook: &e.hooks.keep,
 		ctx:  e.ctx,
-		run:  func(ctx context.Context) error { return e.keeper.Keep(ctx, en.name, state) },
+		run: func(ctx context.Context, account string) error {
+			return e.keeper.Keep(ctx, account, state)
+		},
 		apply: func(err error) {
 			if err != nil { // the Keeper may have made the change nevertheless
 				snap.exists = snap.exists || state != nil

@@ -66,15 +66,17 @@ type storeCall struct {
 	hook *hostcall.Func
 	// ctx ends when nobody needs the call any more.
 	ctx context.Context
-	run func(ctx context.Context) error
+	// run calls the Store. It must not use the entry, because no lock is held.
+	run func(ctx context.Context, account string) error
 	// apply applies the result of run to the account. The shard's mu is held.
 	apply func(err error)
 
 	// nextStoreCall sets the fields below.
-	call  hostcall.Call
-	e     *Engine
-	en    *entry
-	began time.Time
+	call    hostcall.Call
+	e       *Engine
+	en      *entry
+	account string
+	began   time.Time
 }
 
 // storeStats summarises the calls for all accounts.
@@ -214,6 +216,7 @@ func (e *Engine) nextStoreCall(en *entry) *storeCall {
 		if c := next(); c != nil {
 			c.e = e
 			c.en = en
+			c.account = en.name
 			c.began = e.now()
 			return c
 		}
@@ -236,7 +239,8 @@ func (c *storeCall) make() {
 	}()
 	err := c.ctx.Err()
 	if err == nil {
-		err = c.hook.Run(c.ctx, &c.call, c.en.name, c.e.cfg.StoreTimeout, c.run, c)
+		run := func(ctx context.Context) error { return c.run(ctx, c.account) }
+		err = c.hook.Run(c.ctx, &c.call, c.account, c.e.cfg.StoreTimeout, run, c)
 		if err != nil && c.ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", c.ctx.Err(), err)
 		}
@@ -346,17 +350,16 @@ func (l *storeQueue) pausesReads() bool { return l != nil && !l.nextRead.IsZero(
 func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error)) {
 	var rs []Registration
 	var began time.Time
-	name := en.name
 	call := &storeCall{
 		hook: &e.hooks.list,
 		ctx:  e.storeCtx,
-		run: func(ctx context.Context) (err error) {
+		run: func(ctx context.Context, account string) (err error) {
 			<-e.restoring.readsAllowedChan
 			if e.closed.Load() {
 				return ErrClosed
 			}
 			began = e.now()
-			rs, err = e.cfg.Store.List(ctx, name)
+			rs, err = e.cfg.Store.List(ctx, account)
 			return err
 		},
 		apply: func(err error) {

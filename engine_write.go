@@ -133,7 +133,7 @@ func (e *Engine) enableCall(en *entry, p *deferredEvent, enable PushEnable) *sto
 	var before []Registration
 	return &storeCall{
 		hook: &e.hooks.enable,
-		run: func(ctx context.Context) (err error) {
+		run: func(ctx context.Context, _ string) (err error) {
 			before, err = e.storeRegistration(ctx, &r, resource)
 			return err
 		},
@@ -334,15 +334,14 @@ func (e *Engine) removeCall(en *entry, rm *removal) *storeCall {
 	}
 	rm.isLate = rm.failed || e.now().Sub(rm.at) > time.Second
 	var removed []Key
-	name := en.name
 	return &storeCall{
 		hook: &e.hooks.remove,
 		ctx:  e.storeCtx,
-		run: func(ctx context.Context) error {
-			keys, err := rm.keys(ctx, e.cfg.Store, name)
+		run: func(ctx context.Context, account string) error {
+			keys, err := rm.keys(ctx, e.cfg.Store, account)
 			for i := 0; i < len(keys) && err == nil; i++ {
 				var more []Key
-				more, err = e.cfg.Store.Remove(ctx, name, keys[i])
+				more, err = e.cfg.Store.Remove(ctx, account, keys[i])
 				removed = append(removed, more...)
 			}
 			return err
@@ -631,9 +630,9 @@ func (e *Engine) healthCall(en *entry) *storeCall {
 	}
 	written := 0
 	removed := false // another process has removed one of the registrations
-	run := func(ctx context.Context) error {
+	run := func(ctx context.Context, account string) error {
 		for _, up := range updates {
-			err := e.cfg.Store.Update(ctx, en.name, up.key, up.Update)
+			err := e.cfg.Store.Update(ctx, account, up.key, up.Update)
 			if errors.Is(err, ErrNotRegistered) {
 				removed = true
 			} else if err != nil {

@@ -103,20 +103,26 @@ func (a *accountState) lose(s *step, err error) {
 	}
 }
 
+// removalLimit returns the length of losses.removals up to which ev is kept. It
+// returns zero if ev is no removal.
+func removalLimit(ev push.Event) int {
+	switch ev.(type) {
+	case push.AccountRemoved, push.PushDisable:
+		return maxRemovals
+	case push.AffiliationNone:
+		return maxLost
+	default:
+		return 0
+	}
+}
+
 // keepRemoval keeps a failed step if it removes registrations.
 func (l *losses) keepRemoval(s *step) {
-	limit := maxRemovals
-	switch s.event.(type) {
-	case push.AccountRemoved:
+	if _, ok := s.event.(push.AccountRemoved); ok {
 		l.removals = nil
-	case push.PushDisable:
-	case push.AffiliationNone:
-		limit = maxLost
-	default:
-		return
 	}
-	l.forgetRemoval(s.event)
-	if len(l.removals) < limit {
+	if len(l.removals) < removalLimit(s.event) {
+		l.forgetRemoval(s.event)
 		l.removals = append(l.removals, *s)
 	}
 }

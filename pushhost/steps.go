@@ -162,15 +162,17 @@ func (q *steps) take() step {
 	return s
 }
 
-// drop is like take, but spares the phone calls and the removals that the
-// server has raised, if there are other steps.
+// drop is like take, but spares the phone calls and the removals if there are
+// other steps. It spares the server's own removals the longest, because
+// any stranger can send a call or a push service's notice.
 func (q *steps) drop() step {
-	mayDrop := func(s step) bool {
-		_, removesAccount := s.event.(push.AccountRemoved)
-		_, removesDevice := s.event.(push.PushDisable)
-		return s.rank != rankCall && !removesAccount && !removesDevice
+	i := slices.IndexFunc(q.pending, func(s step) bool {
+		return s.rank != rankCall && removalLimit(s.event) == 0
+	})
+	if i < 0 {
+		i = slices.IndexFunc(q.pending, func(s step) bool { return removalLimit(s.event) < maxRemovals })
 	}
-	if i := slices.IndexFunc(q.pending, mayDrop); i > 0 {
+	if i > 0 {
 		other := q.pending[i]
 		copy(q.pending[1:], q.pending[:i])
 		q.pending[0] = other
