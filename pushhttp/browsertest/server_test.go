@@ -126,8 +126,8 @@ func TestServer(t *testing.T) {
 		assert.Contains(t, page, strings.TrimSpace(m[3]), "%s", m[0])
 	}
 	assert.Contains(t, page, "incoming call")
-	assert.Contains(t, page, "disabled: errors of the push service (item-not-found)")
-	assert.Contains(t, page, "switched off: disabled by the client")
+	assert.Contains(t, page, "for the device (item-not-found), so this server disabled")
+	assert.Contains(t, page, "The app on the device switched notifications off")
 	assert.NotContains(t, page, "sweet sorrow", "the page contains the text of a message")
 	s.do(goTo(s.url + "account?view=events&only=trouble&jid=juliet@localhost"))
 	s.see("resource-constraint")
