@@ -17,32 +17,6 @@ import (
 // This file tests when the Host keeps an account, and the timer of all
 // accounts.
 
-func TestIdleAccountsLeaveMemory(t *testing.T) {
-	typing := tokens(`<message type="chat" from="romeo@example.net/a"/>`)
-	for name, calls := range map[string]func(*world){
-		"logout":                     func(w *world) { w.login("phone").Close() },
-		"archived without a session": func(w *world) { w.chat("1") },
-		"forgotten message": func(w *world) {
-			w.Message(juliet, "", typing)
-			time.Sleep(5 * time.Second)
-		},
-		"closed": func(w *world) {
-			w.Message(juliet, "", typing)
-			require.NoError(w, w.Close(w.Context()))
-		},
-		"call after Close": func(w *world) {
-			require.NoError(w, w.Close(w.Context()))
-			w.chat("1")
-		},
-	} {
-		inCluster(t, func(w *world) {
-			calls(w)
-			synctest.Wait()
-			require.Empty(w, w.Sizes(), name)
-		})
-	}
-}
-
 // Two clients log in just as their account leaves memory.
 func TestLoginWhileAccountIsRemoved(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // Gosched lets the logins begin

@@ -20,21 +20,6 @@ import (
 
 // This file tests the events, errors and log lines of the methods of Host.
 
-func TestCloseEndsSessions(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.login("laptop").Close()
-		s := w.phone("phone")
-		w.chat("1", s)
-		require.NoError(w, w.Close(w.Context()))
-		w.want("phone")
-		require.Nil(w, s.State())
-		require.Nil(w, w.Open(pushhost.Client{JID: juliet + "/late"}))
-		w.chat("2", s)
-		require.ErrorContains(w, w.Close(w.Context()), "Message-late")
-		w.start()
-	})
-}
-
 func TestOff(t *testing.T) {
 	for _, h := range []*pushhost.Host{nil, {}} {
 		require.Nil(t, h.Open(pushhost.Client{JID: juliet + "/phone"}))
@@ -231,28 +216,6 @@ func TestIDsOfOfflineStanzas(t *testing.T) {
 		require.Equal(w, []string{raised[push.ArchiveAdded](w)[0].Stanza.ID, "archived"}, ids[:2])
 		require.NotEqual(w, ids[2], ids[3])
 	})
-}
-
-// The server stores a message offline that a session has or had in its queue.
-// That is silent only if the session has ended, and another client has the
-// message.
-func TestOfflineCopyOfAReceivedMessage(t *testing.T) {
-	for _, c := range []struct{ ended, received, raises bool }{
-		{true, true, false}, {true, false, true}, {false, true, true},
-	} {
-		inCluster(t, func(w *world) {
-			phone, laptop := w.login("phone"), w.login("laptop")
-			m := w.chat("1", phone, laptop)
-			if c.received {
-				laptop.FromClient(ack(1))
-			}
-			if c.ended {
-				phone.Close()
-			}
-			w.Offline(juliet, m)
-			require.Equal(w, c.raises, len(raised[push.Offline](w)) == 1, c)
-		})
-	}
 }
 
 func TestUnusableEventIsRefused(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"runtime"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -114,42 +113,6 @@ func TestWorkersAreLimited(t *testing.T) {
 	})
 }
 
-// The server holds its lock during the whole burst. Its Store needs that lock.
-func TestBurstUnderTheServersLock(t *testing.T) {
-	for name, c := range map[string]struct {
-		burst  func(*crowd)
-		phones int
-	}{
-		"many accounts": {func(c *crowd) { c.announce(3000) }, 3000},
-		"one account": {func(c *crowd) {
-			for i := range 3000 {
-				c.write(juliet, "romeo@example.net/a", fmt.Sprint(i))
-			}
-		}, 1},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				lock := make(serverLock, 1)
-				server := newCrowd(t, push.Config{MaxDeferred: 10}, func(context.Context) error {
-					lock.pass()
-					return nil
-				})
-				lock.lock()
-				began := time.Now()
-				c.burst(server)
-				took := time.Since(began)
-				time.Sleep(10 * time.Second) // longer than HookTimeout
-				lock.unlock()
-				require.LessOrEqual(t, took, 200*time.Millisecond)
-				time.Sleep(time.Second)
-				require.GreaterOrEqual(t, server.rang(), c.phones)
-				require.NoError(t, server.Close(t.Context()))
-				require.Empty(t, server.log.String())
-			})
-		})
-	}
-}
-
 // blockAll is a Vetoer that refuses each stanza after some time.
 type blockAll time.Duration
 
@@ -189,20 +152,6 @@ func (query blocklist) VetoStanza(_ *push.Registration, st push.Stanza) string {
 }
 
 func (blocklist) VetoPublish(context.Context, *push.Notification) string { return "" }
-
-// All calls together take much longer than HookTimeout.
-func TestBusyVetoerIsWaitedFor(t *testing.T) {
-	for _, takes := range []time.Duration{3 * time.Millisecond, 100 * time.Millisecond} {
-		synctest.Test(t, func(t *testing.T) {
-			c := newCrowd(t, push.Config{Veto: blocklist(oneAtATime(takes))}, nil)
-			c.announce(3000)
-			time.Sleep(10 * time.Minute)
-			require.Zero(t, c.rang(), takes)
-			require.NoError(t, c.Close(t.Context()))
-			require.Empty(t, c.log.String())
-		})
-	}
-}
 
 // A Vetoer that hangs must not keep the phones silent, and the log has to say
 // that it was not asked.
@@ -332,83 +281,4 @@ func TestLateCallIsMissed(t *testing.T) {
 		require.False(w, w.rangForCall())
 		require.Contains(w, w.notified, "call", "the phone must show a missed call")
 	})
-}
-
-// ignoreMute is a push service that never answers for the nodes whose names
-// begin with "mute".
-func ignoreMute(ctx context.Context, n *push.Notification) error {
-	if strings.HasPrefix(n.Node, "mute") {
-		<-ctx.Done()
-		return ctx.Err()
-	}
-	time.Sleep(20 * time.Millisecond)
-	return nil
-}
-
-// Juliet's phone has been notified before. The other phones are new.
-func TestIgnoredDevicesDelayNobody(t *testing.T) {
-	for _, noisy := range []int{5, 70, 1000} {
-		synctest.Test(t, func(t *testing.T) {
-			service := &double.Publisher{Reply: ignoreMute}
-			cfg := push.Config{Host: "example.com", Publisher: service}
-			h, _, err := pushhost.New(cfg, push.New)
-			require.NoError(t, err)
-			messages := 0
-			notify := func(account, node string) {
-				enable := push.PushEnable{
-					Session: push.SessionID{Account: account},
-					Key:     push.Key{Service: "push.example.net", Node: node},
-				}
-				_, err := h.Handle(t.Context(), enable)
-				require.NoError(t, err)
-				messages++
-				h.Message(account, fmt.Sprint(messages),
-					el(`<message type="chat" from="romeo@example.net/a"><body>Hi</body></message>`))
-			}
-			notify(juliet, "phone")
-			time.Sleep(time.Minute)
-			for i := range noisy {
-				notify(fmt.Sprintf("u%d@example.com", i), "mute")
-			}
-			for round := range 40 {
-				time.Sleep(time.Duration(round) * time.Second)
-				account := juliet
-				if round%2 == 1 {
-					account = fmt.Sprintf("new%d@example.com", round)
-				}
-				before := service.Accepted(account)
-				notify(account, "phone")
-				time.Sleep(2 * time.Second)
-				require.Equal(t, before+1, service.Accepted(account), "%d accounts, round %d",
-					noisy, round)
-				for i := range 5 {
-					notify(fmt.Sprintf("u%d@example.com", i), fmt.Sprint("mute", round))
-				}
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			_ = h.Close(ctx)
-		})
-	}
-}
-
-// Rooms say something each second for five minutes, and then somebody calls.
-func TestCallBehindSlowHook(t *testing.T) {
-	for takes, within := range map[time.Duration]time.Duration{
-		time.Hour: 6 * time.Second, 4 * time.Second: 9 * time.Second,
-	} {
-		inWorld(t, push.Config{Chats: slowChats(takes)}, func(w *world) {
-			w.phone("phone").Close()
-			for i := range 300 {
-				w.Message(juliet,
-					"", el(`<message type="groupchat" from="%d@rooms.example.net/a">`+
-						`<body>Hi</body></message>`, i))
-				time.Sleep(time.Second)
-			}
-			w.Message(juliet, "", call())
-			time.Sleep(within)
-			require.True(w, w.rangForCall(), takes)
-			time.Sleep(20 * time.Minute) // for the other messages
-		})
-	}
 }

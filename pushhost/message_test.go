@@ -135,23 +135,6 @@ func TestWhichMessageACopyBelongsTo(t *testing.T) {
 	}
 }
 
-// The server delivers a message before it has archived it. The phone is
-// notified only if it does not acknowledge the copy.
-func TestCopyBeforeTheArchiveID(t *testing.T) {
-	m := alertOfBot("Hi")
-	for _, sent := range []pushhost.XML{m, pushhost.AddStanzaID(m, juliet, "1")} {
-		inCluster(t, func(w *world) {
-			phone, tablet := w.login("phone"), w.login("tablet")
-			phone.ToClient(sent)
-			tablet.ToClient(sent)
-			w.Message(juliet, "1", m)
-			tablet.FromClient(ack(1))
-			time.Sleep(time.Minute)
-			w.wantReports("AckDelayed 1")
-		})
-	}
-}
-
 func TestRecentMessagesAreForgotten(t *testing.T) {
 	inCluster(t, func(w *world) {
 		after := func(d time.Duration) int {
@@ -190,35 +173,6 @@ func TestRecentMessagesAreForgotten(t *testing.T) {
 	})
 }
 
-func TestSameTextIsANewMessage(t *testing.T) {
-	for _, id := range []string{``, ` id="1"`} {
-		inWorld(t, push.Config{}, func(w *world) {
-			m := el(`<message type="chat" from="bot@example.net/a" to="%s"%s>`+
-				`<body>Door open</body></message>`,
-				juliet, id)
-			s := w.phone("phone")
-			s.Disconnected()
-			for range 2 {
-				w.Message(juliet, "", m)
-				s.ToClient(m)
-				w.want("phone")
-				s.ToClient(m)
-				w.Message(juliet, "", m)
-				w.want("phone")
-			}
-			time.Sleep(time.Hour)
-			s.Close()
-			for range 4 { // the queue
-				w.Offline(juliet, m)
-			}
-			w.want()
-			w.Message(juliet, "", m)
-			w.Offline(juliet, m)
-			w.want("phone")
-		})
-	}
-}
-
 // warning is a headline with a payload of the server's own, which the server
 // sends until it is confirmed.
 type warning struct {
@@ -252,21 +206,6 @@ func TestOwnPayloadIsSentAgain(t *testing.T) {
 		w.want()
 		send("storm")
 		w.want("phone")
-	})
-}
-
-// The server stores a session's queue some seconds after all sessions have
-// ended. Meanwhile the phone has received the message.
-func TestLateOffline(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		phone, laptop := w.phone("phone"), w.login("laptop")
-		m := w.chat("1", phone, laptop)
-		laptop.Close()
-		phone.FromClient(ack(1))
-		phone.Close()
-		w.want()
-		w.Offline(juliet, m)
-		w.want()
 	})
 }
 

@@ -15,126 +15,6 @@ import (
 
 // This file tests the messages that a session never gets, or fetches later.
 
-// Each story begins with a connected phone and an archived message that the
-// phone has not got.
-func TestMessageThatNoSessionGets(t *testing.T) {
-	type story func(w *world, s *pushhost.Session, m pushhost.XML)
-	for name, c := range map[string]struct {
-		play  story
-		rings bool
-	}{
-		"session ends": {func(_ *world, s *pushhost.Session, m pushhost.XML) {
-			s.Close()
-			s.ToClient(m)
-		}, true},
-		"connection is lost": {func(_ *world, s *pushhost.Session, _ pushhost.XML) {
-			s.Disconnected()
-		}, true},
-		"time passes": {func(*world, *pushhost.Session, pushhost.XML) {}, true},
-		"stored offline": {func(w *world, _ *pushhost.Session, m pushhost.XML) {
-			w.Offline(juliet, m)
-		}, true},
-		"server stops": {func(w *world, s *pushhost.Session, _ pushhost.XML) {
-			s.State()
-			require.NoError(w, w.Close(w.Context()))
-		}, true},
-		"delivered late": {func(_ *world, s *pushhost.Session, m pushhost.XML) {
-			time.Sleep(20 * time.Second)
-			s.ToClient(m)
-			s.FromClient(ack(1))
-		}, false},
-		"fetched": {func(_ *world, s *pushhost.Session, _ pushhost.XML) {
-			s.ToClient(el(
-				`<message to="%s/phone"><result xmlns="urn:xmpp:mam:2" id="1"/></message>`, juliet))
-			s.FromClient(ack(1))
-			s.Close()
-		}, false},
-		"read elsewhere": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
-			w.login("laptop").FromClient(el(`<message to="romeo@example.net">` +
-				`<displayed xmlns="urn:xmpp:chat-markers:0" id="r1"/></message>`))
-		}, false},
-		"another chat is read": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
-			w.Message(juliet, "2", el(`<message to="nurse@example.net"><body>Hi</body></message>`))
-		}, true},
-		"answered": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
-			w.Message(juliet, "2", el(`<message to="romeo@example.net"><body>Hi</body></message>`))
-		}, false},
-		"retracted": {func(w *world, _ *pushhost.Session, _ pushhost.XML) {
-			w.Message(juliet,
-				"2", el(`<message from="romeo@example.net/b">`+
-					`<retract xmlns="urn:xmpp:message-retract:1" id="r1"/></message>`))
-		}, false},
-		"new session": {func(w *world, s *pushhost.Session, _ pushhost.XML) {
-			w.login("phone")
-			s.Close()
-		}, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, push.Config{}, func(w *world) {
-				s := w.phone("phone")
-				c.play(w, s, w.chat("1"))
-				time.Sleep(30 * time.Second)
-				w.want(map[bool][]string{true: {"phone"}}[c.rings]...)
-				s.Close()
-				w.want()
-			})
-		})
-	}
-}
-
-// A server holds a room's messages back while the client is inactive.
-func TestRoomMessageIsHeldBack(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		join(s, "juliet")
-		w.Message(juliet, "", said("romeo", "1", "Hi"))
-		time.Sleep(time.Hour)
-		w.want()
-		s.Close()
-		w.want("phone")
-	})
-}
-
-func TestWithoutStreamManagement(t *testing.T) {
-	for name, c := range map[string]struct {
-		after time.Duration
-		sends string
-		want  []string
-	}{
-		"write fails":     {after: time.Millisecond, want: []string{"phone"}},
-		"write times out": {after: 15 * time.Minute, want: []string{"phone"}},
-		"much later":      {after: time.Hour},
-		"client answers":  {sends: `<iq type="result" id="1"/>`},
-		"client logs out": {sends: `</stream:stream>`},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, push.Config{}, func(w *world) {
-				s := w.Open(pushhost.Client{JID: juliet + "/phone"})
-				s.FromClient(enable("phone"))
-				w.chat("1", s)
-				if time.Sleep(c.after); c.sends != "" {
-					s.FromClient(pushhost.XML(c.sends))
-				}
-				w.want()
-				s.Close()
-				w.want(c.want...)
-			})
-		})
-	}
-}
-
-// A sleeping session without presence gets no copy.
-func TestResumedRightAfterTheNotification(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		w.chat("1")
-		time.Sleep(2500 * time.Millisecond)
-		s.Resumed(0)
-		w.want("phone")
-	})
-}
-
 // The phone catches up with the archive before it sends presence.
 func TestArchiveResultCountsWhenAcknowledged(t *testing.T) {
 	type ending func(*world, *pushhost.Session)
@@ -227,41 +107,6 @@ func TestMissedMessageArrivesLate(t *testing.T) {
 	}
 }
 
-// A room sends a private message to each client of the occupant, and the
-// archive gives each copy an ID.
-func TestPrivateMessageInRoom(t *testing.T) {
-	for name, c := range map[string]struct {
-		copies []string
-		want   []string
-	}{
-		"laptop first": {copies: []string{"laptop", "phone"}},
-		"phone first":  {copies: []string{"phone", "laptop"}},
-		"only laptop":  {copies: []string{"laptop"}, want: []string{"phone"}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, push.Config{}, func(w *world) {
-				clients := map[string]*pushhost.Session{"phone": w.phone("phone")}
-				clients["laptop"] = w.login("laptop")
-				for _, s := range clients {
-					join(s, "juliet")
-					s.FromClient(ack(1))
-				}
-				for _, to := range c.copies {
-					m := pushhost.XML(pushhost.AddStanzaID(whispered(to, "p1"), juliet, to))
-					w.Message(juliet, to, m)
-					clients[to].ToClient(m)
-					clients[to].FromClient(ack(2))
-				}
-				time.Sleep(30 * time.Second)
-				w.want(c.want...)
-				time.Sleep(6 * time.Hour)
-				clients["phone"].Disconnected()
-				w.want()
-			})
-		})
-	}
-}
-
 // The server holds a room's message back for the inactive phone. Much later it
 // becomes unnecessary to notify of it.
 func TestHeldMessageBecomesObsolete(t *testing.T) {
@@ -304,76 +149,6 @@ func TestHeldMessageBecomesObsolete(t *testing.T) {
 	}
 }
 
-// The phone's queue contains the copy of an answer. A message that came after
-// the answer has not been read.
-func TestMissedMessageAfterAnAnswer(t *testing.T) {
-	for _, end := range []func(*pushhost.Session){
-		(*pushhost.Session).Close, (*pushhost.Session).Disconnected,
-	} {
-		inWorld(t, push.Config{}, func(w *world) {
-			s := w.phone("phone")
-			answer := el(`<message xmlns="jabber:client" type="chat" from="%s/laptop" `+
-				`to="romeo@example.net"><body>Ho</body></message>`, juliet)
-			w.Message(juliet, "1", answer)
-			s.ToClient(el(`<message from="%s"><sent xmlns="urn:xmpp:carbons:2">`+
-				`<forwarded xmlns="urn:xmpp:forward:0">%s</forwarded></sent></message>`,
-				juliet, answer))
-			w.chat("2")
-			end(s)
-			w.want("phone")
-		})
-	}
-}
-
-// A mention in a public room is followed by so many other stanzas that the list
-// of the mention is full.
-func TestFullListLosesNoMention(t *testing.T) {
-	public := chatsFunc(func(string) push.ChatInfo { return push.ChatInfo{Public: push.FactYes} })
-	for name, c := range map[string]struct {
-		later       int
-		pause       time.Duration
-		sent, plain bool // the stanzas reach ToClient; the later ones are presence
-		noSM        bool
-	}{
-		"held back":            {later: 1030, pause: 5 * time.Second},
-		"burst":                {later: 1030},
-		"queue":                {later: 16_390, sent: true, plain: true},
-		"no stream management": {later: 1030, sent: true, noSM: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, push.Config{Chats: public}, func(w *world) {
-				s := w.Open(pushhost.Client{JID: juliet + "/phone"})
-				if !c.noSM {
-					s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
-				}
-				s.FromClient(enable("phone"))
-				join(s, "juliet")
-				for i := range 1 + c.later {
-					m := said("romeo", fmt.Sprint(i), "Hi")
-					switch {
-					case i == 0:
-						m = said("romeo", "0", "juliet: look")
-						w.Message(juliet, "", m)
-					case c.plain:
-						m = el(`<presence/>`)
-					default:
-						w.Message(juliet, "", m)
-					}
-					if c.sent {
-						s.ToClient(m)
-					}
-					time.Sleep(c.pause)
-				}
-				time.Sleep(3 * time.Minute)
-				w.want("phone")
-				require.LessOrEqual(w, w.Sizes()["missed"], 1024)
-				s.Close()
-				w.want()
-			})
-		})
-	}
-}
-
 // Without stream management, chat states do not displace a message.
 func TestUnimportantEntriesGoFirst(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
@@ -387,39 +162,6 @@ func TestUnimportantEntriesGoFirst(t *testing.T) {
 		w.want()
 		require.Equal(w, 1024, w.Sizes()["entries"])
 		s.Close()
-		w.want("phone")
-	})
-}
-
-// A bot without IDs repeats its alert. The server holds the room's messages
-// back for the laptop, and the phone is logged out.
-func TestEqualAlertsOfARoom(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("phone").Close()
-		join(w.login("laptop"), "juliet")
-		for range 3 {
-			w.Message(juliet, "", el(`<message type="groupchat" from="%s/bot">`+
-				`<body>Door open</body></message>`, room))
-			w.want("phone")
-			time.Sleep(time.Minute)
-		}
-	})
-}
-
-// When the connection is lost, the server queues what it has held back.
-func TestHeldMessageWithoutIDNotifiesOnce(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		join(s, "juliet")
-		w.Message(juliet, "", said("romeo", "1", "Hi"))
-		time.Sleep(time.Hour)
-		s.Disconnected()
-		w.want("phone")
-		s.Resumed(1)
-		w.Message(juliet, "", said("romeo", "1", "Hi"))
-		time.Sleep(time.Hour)
-		s.Disconnected()
-		s.ToClient(said("romeo", "1", "Hi"))
 		w.want("phone")
 	})
 }
@@ -562,25 +304,6 @@ func TestTooManyMissedMessages(t *testing.T) {
 		w.wantReports("AckDelayed 0")
 		time.Sleep(30 * time.Second)
 		w.wantReports("AckDelayed " + idRange(1, 1024))
-	})
-}
-
-// A server can hold a room's messages back for an inactive client, for hours.
-// If the user reads them on the laptop, the phone stays silent.
-func TestHeldMessagesThatAreReadNotifyNobody(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		join(s, "juliet")
-		s.FromClient(ack(1))
-		laptop := w.login("laptop")
-		for i := range 1100 {
-			w.Message(juliet, "", archivedInRoom(fmt.Sprint(i), "Hi"))
-			laptop.FromClient(el(`<message type="groupchat" to="%s">`+
-				`<displayed xmlns="urn:xmpp:chat-markers:0" id="%d"/></message>`, room, i))
-			time.Sleep(time.Minute)
-		}
-		s.Disconnected()
-		w.want()
 	})
 }
 

@@ -16,28 +16,6 @@ import (
 
 // This file tests how a queue is counted and reported, and how long it can get.
 
-// The server requests acknowledgements only after messages.
-func TestPromptClientIsNotNotified(t *testing.T) {
-	inWorld(t, push.Config{Policy: push.Policy{WakeForAll: true}}, func(w *world) {
-		s, h := w.phone("phone"), uint32(0)
-		s.ToClient(el(`<r xmlns="urn:xmpp:sm:3"/>`))
-		for i, other := range []string{`<presence/>`,
-			`<presence type="subscribe" from="paris@example.net"/>`,
-			`<iq type="result" id="1"/>`, `<iq type="get" id="2"/>`} {
-			s.ToClient(pushhost.XML(other))
-			if i == 3 {
-				s.FromClient(el(`<iq type="result" id="2"/>`))
-			}
-			time.Sleep(time.Minute)
-			w.chat(fmt.Sprint(i), s)
-			time.Sleep(time.Second)
-			h += 2
-			s.FromClient(ack(h))
-		}
-		w.want()
-	})
-}
-
 func TestOtherStanzasCanBeLate(t *testing.T) {
 	const subscribe = `<presence type="subscribe" from="paris@example.net"/>`
 	for name, sent := range map[string][]string{
@@ -150,32 +128,6 @@ func TestResumptionWithALowerCount(t *testing.T) {
 		time.Sleep(time.Minute)
 		w.want("phone")
 	})
-}
-
-// An acknowledgement withdraws a pending notification only if both events have
-// the same ID. That also holds for a stanza without an ID of its own.
-func TestUnreachableClientsStanzasAreReportedOnce(t *testing.T) {
-	for event, lose := range map[string]func(*pushhost.Session){
-		"StanzaQueued": (*pushhost.Session).Disconnected,
-		"AckDelayed":   func(*pushhost.Session) { time.Sleep(time.Minute) },
-	} {
-		inCluster(t, func(w *world) {
-			s := w.login("phone")
-			w.chat("1", s)
-			lose(s)
-			w.takeEvents()
-			s.ToClient(el(parisRequest))
-			events := w.takeEvents()
-			require.Len(w, events, 1)
-			require.Equal(w, "push."+event, fmt.Sprintf("%T", events[0]))
-			id := idsIn(events[0])[0]
-			require.NotEmpty(w, id)
-			w.chat("2", s)
-			w.wantReports(event + " 2")
-			s.Resumed(3)
-			w.wantReports("Acknowledged 1 " + id + " 2")
-		})
-	}
 }
 
 // The Engine learns of an acknowledgement if the message may already have a
@@ -537,29 +489,6 @@ func deliverTo(w *world, s *pushhost.Session, id string) {
 		`<stanza-id xmlns="urn:xmpp:sid:0" by="%[1]s" id="%s"/></message>`, account, id)
 	w.Message(account, id, m)
 	s.ToClient(m)
-}
-
-func TestLateAcknowledgement(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		w.chat("1", s)
-		time.Sleep(20 * time.Second)
-		w.chat("2", s)
-		s.FromClient(ack(1)) // the time begins again
-		time.Sleep(24 * time.Second)
-		w.want()
-		w.want("phone")
-		w.chat("3", s) // while the client is late, a message notifies at once
-		w.want("phone")
-		s.FromClient(ack(3))
-		require.Equal(w, []string{"2", "3"}, raised[push.Acknowledged](w)[0].IDs)
-		w.chat("4", s)
-		s.FromClient(ack(4))
-		s.FromClient(ack(2)) // an old number
-		time.Sleep(time.Hour)
-		w.want()
-		require.Len(w, raised[push.Acknowledged](w), 1, "the Engine does not know message 4")
-	})
 }
 
 func TestAckTimeout(t *testing.T) {

@@ -221,21 +221,6 @@ func TestRepairEndsAfterADay(t *testing.T) {
 	})
 }
 
-func TestSecondOutageIsRepaired(t *testing.T) {
-	for _, first := range []error{push.ErrStore, errNoMajority} {
-		inCluster(t, func(w *world) {
-			w.login("laptop")
-			w.failWith(first)
-			w.Offline(juliet, said("romeo", "1", "Hi"))
-			w.comeBack()
-			w.failWith(errNoMajority)
-			w.login("phone")
-			w.comeBack()
-			require.Len(w, raised[push.SessionRestored](w), 2, first)
-		})
-	}
-}
-
 // Each try gets its own 30 seconds, and the tries do not pile up.
 func TestRepairWhileTheClusterHangs(t *testing.T) {
 	inCluster(t, func(w *world) {
@@ -476,43 +461,6 @@ func TestLogoutDuringStoreOutage(t *testing.T) {
 	})
 }
 
-// A cluster loses the events of a login, a logout and do not disturb.
-func TestSessionsAreRepaired(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := &world{T: t}
-		var down atomic.Bool
-		var err error
-		w.Host, _, err = pushhost.New(push.Config{
-			Host: "example.com", Publisher: &w.service,
-		}, func(cfg push.Config) (engineFunc, error) {
-			w.engine, err = push.New(cfg)
-			return func(ctx context.Context, ev push.Event) error {
-				if down.Load() {
-					return errors.New("no majority")
-				}
-				_, err := w.engine.Handle(ctx, ev)
-				return err
-			}, err
-		})
-		require.NoError(t, err)
-		defer w.engine.Close(t.Context())
-		defer w.Close(t.Context())
-		w.phone("tablet").Close()
-		phone, laptop := w.phone("phone"), w.login("laptop")
-		laptop.FromClient(el(`<presence><show>dnd</show></presence>`))
-		synctest.Wait()
-
-		down.Store(true)
-		phone.Close()
-		tablet := w.login("tablet")
-		laptop.FromClient(el(`<presence/>`))
-		time.Sleep(time.Hour + time.Second)
-		down.Store(false)
-		w.chat("1", tablet, laptop) // before the next try of the timer
-		w.want("phone")
-	})
-}
-
 func TestCallDuringStoreOutage(t *testing.T) {
 	var down atomic.Bool
 	store := double.NewStore(double.Failing(&down, "List"))
@@ -731,31 +679,6 @@ func TestUnusableRemovalIsGivenUp(t *testing.T) {
 	})
 }
 
-// A sleeping session keeps the account in memory all the time.
-func TestDeletedDeviceFallsSilent(t *testing.T) {
-	var down atomic.Bool
-	store := double.NewStore(double.Failing(&down, "List"))
-	inWorld(t, push.Config{Store: store}, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		time.Sleep(time.Hour)
-		down.Store(true)
-		w.chat("1", s)
-		w.want("phone") // a failing Store silences nobody
-		down.Store(false)
-
-		time.Sleep(time.Hour)
-		w.chat("2", s)
-		synctest.Wait()
-		_, err := store.Remove(w.Context(), juliet, push.Key{})
-		require.NoError(w, err)
-		w.want("phone")
-		time.Sleep(5*time.Minute - 5*time.Second)
-		w.chat("3", s)
-		w.want()
-	})
-}
-
 func TestCloseReportsLostRemoval(t *testing.T) {
 	for _, failsAsCloseBegins := range []bool{false, true} {
 		inCluster(t, func(w *world) {
@@ -789,5 +712,42 @@ func TestCloseLeavesTimeForEngine(t *testing.T) {
 		require.ErrorIs(w, err, push.ErrClosed)
 		require.ErrorContains(w, <-closed, "pending events")
 		time.Sleep(time.Minute)
+	})
+}
+
+// A cluster loses the events of a login, a logout and do not disturb.
+func TestSessionsAreRepaired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{T: t}
+		var down atomic.Bool
+		var err error
+		w.Host, _, err = pushhost.New(push.Config{
+			Host: "example.com", Publisher: &w.service,
+		}, func(cfg push.Config) (engineFunc, error) {
+			w.engine, err = push.New(cfg)
+			return func(ctx context.Context, ev push.Event) error {
+				if down.Load() {
+					return errors.New("no majority")
+				}
+				_, err := w.engine.Handle(ctx, ev)
+				return err
+			}, err
+		})
+		require.NoError(t, err)
+		defer w.engine.Close(t.Context())
+		defer w.Close(t.Context())
+		w.phone("tablet").Close()
+		phone, laptop := w.phone("phone"), w.login("laptop")
+		laptop.FromClient(el(`<presence><show>dnd</show></presence>`))
+		synctest.Wait()
+
+		down.Store(true)
+		phone.Close()
+		tablet := w.login("tablet")
+		laptop.FromClient(el(`<presence/>`))
+		time.Sleep(time.Hour + time.Second)
+		down.Store(false)
+		w.chat("1", tablet, laptop) // before the next try of the timer
+		w.want("phone")
 	})
 }

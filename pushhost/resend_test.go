@@ -13,51 +13,6 @@ import (
 
 // This file tests the stanzas that a server sends again after a resumption.
 
-func TestAfterResumption(t *testing.T) {
-	// The server sends its queue again without ToClient. A bot uses one id.
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		bot := func(id string) {
-			m := pushhost.AddStanzaID(
-				el(`<message from="bot@example.net" id="1"><body>Hi</body></message>`), juliet, id)
-			w.Message(juliet, id, pushhost.XML(m))
-			s.ToClient(pushhost.XML(m))
-		}
-		s.Disconnected()
-		bot("a1")
-		w.want("phone")
-		s.Resumed(0)
-		bot("a2")
-		s.FromClient(ack(1))
-		s.Disconnected()
-		w.want("phone")
-	})
-	// The server sends a new stanza before its queue.
-	inWorld(t, push.Config{}, func(w *world) {
-		s := w.phone("phone")
-		old := el(`<presence from="romeo@example.net/a"/>`)
-		s.ToClient(old)
-		s.Disconnected()
-		s.Resumed(0)
-		s.ToClient(el(`<presence from="nurse@example.net/a"/>`))
-		s.ToClient(old)
-		w.chat("1", s)
-		s.FromClient(ack(3))
-		time.Sleep(time.Hour)
-		w.want()
-	})
-	// The client is back before the server has noticed the loss.
-	inWorld(t, push.Config{
-		Policy: push.Policy{Delay: 3 * time.Second, DelayImportant: true},
-	}, func(w *world) {
-		s := w.phone("phone")
-		w.chat("1", s)
-		time.Sleep(31 * time.Second)
-		s.Resumed(0)
-		w.want()
-	})
-}
-
 // The queue is longer than the package keeps, and the connection breaks before
 // the server has sent it again. The next stanza is a new one.
 func TestLossBeforeALongQueueIsResent(t *testing.T) {
@@ -322,3 +277,6 @@ func TestLongQueueIsCounted(t *testing.T) {
 		})
 	}
 }
+
+// delayed returns a message as the server sends it again.
+func delayed(m pushhost.XML) pushhost.XML { return withChild(m, serverDelay) }

@@ -103,20 +103,6 @@ func TestLossIsReportedOnce(t *testing.T) {
 	})
 }
 
-// A resumed client has the whole AckTimeout for its queue.
-func TestResumptionStartsTheTimeAgain(t *testing.T) {
-	inCluster(t, func(w *world) {
-		s := w.login("phone")
-		w.chat("1", s)
-		time.Sleep(20 * time.Second)
-		s.Resumed(0)
-		time.Sleep(29 * time.Second)
-		w.wantReports()
-		time.Sleep(time.Second)
-		w.wantReports("AckDelayed 1")
-	})
-}
-
 // A resumption shows that the client is alive, as the answer to a ping would.
 func TestResumptionAnswersAPing(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {

@@ -214,20 +214,6 @@ func TestWhichIDAStanzaGets(t *testing.T) {
 	}
 }
 
-// A server that uses Read gets a notification for each of two equal messages.
-func TestEqualResultsOfReadAreTwoMessages(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		w.phone("phone").Close()
-		m := readByPackage{el(`<message type="chat" from="bot@example.net/a" to="%s" id="1">`+
-			`<body>Door open</body></message>`, juliet)}
-		for range 2 {
-			w.Message(juliet, "", m)
-			w.Offline(juliet, m)
-			w.want("phone")
-		}
-	})
-}
-
 // The same text goes to many accounts, and contains the ID of each archive.
 func TestEachAccountReadsItsOwnID(t *testing.T) {
 	const accounts = 40

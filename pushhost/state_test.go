@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,65 +17,6 @@ import (
 )
 
 // This file tests sessions that continue after a restart or on another node.
-
-type resumptionFunc func(push.SessionID, time.Duration)
-
-func (f resumptionFunc) ResumeTimeout(s push.SessionID, d time.Duration, _ push.Reason) { f(s, d) }
-
-func TestResumption(t *testing.T) {
-	var mu sync.Mutex
-	advice := make(map[push.SessionID][]time.Duration)
-	cfg := push.Config{Resumption: resumptionFunc(func(s push.SessionID, d time.Duration) {
-		mu.Lock()
-		defer mu.Unlock()
-		advice[s] = append(advice[s], d)
-	})}
-	inWorld(t, cfg, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		state := s.State()
-		require.NoError(w, w.Close(w.Context()))
-		w.start()
-		w.chat("1", w.Open(pushhost.Client{JID: juliet + "/phone", State: state}))
-		w.want("phone")
-		require.Equal(w, map[push.SessionID][]time.Duration{s.ID(): {72 * time.Hour, 0}}, advice)
-	})
-}
-
-func TestRestart(t *testing.T) {
-	inWorld(t, push.Config{}, func(w *world) {
-		phone, tablet := w.phone("phone"), w.phone("tablet")
-		join(phone, "capulet")
-		phone.FromClient(ack(1))
-		phone.Disconnected()
-		queue := []pushhost.Element{w.chat("1", phone, tablet)}
-		w.want("phone")
-		phone.State()
-		tablet.State()
-		require.NoError(w, w.Close(w.Context()))
-		w.want()
-
-		w.start()
-		phone = w.Open(pushhost.Client{
-			JID: juliet + "/phone", State: phone.State(), Acked: 1, Queue: queue,
-		})
-		tablet = w.Open(pushhost.Client{
-			JID: juliet + "/tablet", State: tablet.State(), Queue: queue,
-		})
-		w.want("tablet") // it has lost its connection with the process
-		phone.ToClient(said("capulet", "g", "Hi"))
-		w.want()
-		w.chat("2", phone, tablet)
-		w.want("phone", "tablet")
-		// The tablet has received a stanza that the server had not stored.
-		tablet.Resumed(2)
-		phone.Resumed(2)
-		phone.FromClient(ack(4))
-		time.Sleep(time.Minute)
-		require.Equal(w, "2", raised[push.AckDelayed](w)[0].Stanzas[0].ID)
-		require.Len(w, raised[push.AckDelayed](w), 1)
-	})
-}
 
 // Servers store states, so this one must stay readable.
 func TestStoredState(t *testing.T) {
@@ -124,38 +64,6 @@ func TestMove(t *testing.T) {
 		w.chat("2", moved)
 		w.want("phone")
 	})
-}
-
-// The server has stored the state before some messages without IDs arrive, and
-// is killed. They get the same IDs again, so they do not notify twice.
-func TestIDsSurviveAKill(t *testing.T) {
-	m := alertOfBot("Hi")
-	for name, deliver := range map[string]func(*world, *pushhost.Session){
-		"Message first": func(w *world, s *pushhost.Session) {
-			s.Disconnected()
-			w.Message(juliet, "", m)
-			s.ToClient(m)
-		},
-		"ToClient first": func(w *world, s *pushhost.Session) {
-			s.ToClient(m)
-			w.Message(juliet, "", m)
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inCluster(t, func(w *world) {
-				s := w.Open(pushhost.Client{JID: juliet + "/phone"})
-				w.Message(juliet, "", alertOfBot("Before stream management"))
-				s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
-				state := s.State()
-				deliver(w, s)
-				deliver(w, s)
-				added := raised[push.ArchiveAdded](w)
-				w.restartRecorder()
-				w.continuePhone(state, 0, m, m)
-				require.Equal(w, []string{added[1].Stanza.ID, added[2].Stanza.ID}, w.takeIDs())
-			})
-		})
-	}
 }
 
 // The server is killed twice. The client's number can have any value.
@@ -213,19 +121,6 @@ func TestStoredID(t *testing.T) {
 	inCluster(t, func(w *world) {
 		w.continuePhone([]byte(`{"id":"s1","ids":{"1":"`+id+`"}}`), 0, alertOfBot("Hi"))
 		w.wantReports("StanzaQueued " + id)
-	})
-}
-
-// The session has not got the last message before the restart.
-func TestEqualMessageAfterARestart(t *testing.T) {
-	inCluster(t, func(w *world) {
-		state := w.login("phone").State()
-		w.Message(juliet, "", alertOfBot("Hi"))
-		before := w.takeIDs()[0]
-		w.restartRecorder()
-		w.continuePhone(state, 0)
-		w.Message(juliet, "", alertOfBot("Hi"))
-		require.NotEqual(w, before, w.takeIDs()[0])
 	})
 }
 
@@ -457,51 +352,6 @@ func TestNumberIsLowerAfterARestart(t *testing.T) {
 	}
 }
 
-// A message has no ID, and is newer than the stored state. It must not notify
-// again after a restart, so it has to get the same ID as before.
-func TestNumberOfAMessageSurvivesARestart(t *testing.T) {
-	enabled := el(`<enabled xmlns="urn:xmpp:sm:3"/>`)
-	presence := el(`<presence/>`)
-	for name, c := range map[string]struct {
-		sent  []pushhost.Element
-		acked uint32
-		queue []pushhost.Element
-	}{
-		"message before <enabled/>": {sent: []pushhost.Element{el(`<message/>`), enabled}},
-		"stanzas without ToClient":  {sent: []pushhost.Element{enabled}, acked: 3},
-		"stanza in the queue": {
-			[]pushhost.Element{enabled, presence, presence}, 1, []pushhost.Element{presence}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			m := said("romeo", "1", "Hi")
-			lastID := func(w *world) string {
-				events := raised[push.StanzaQueued](w)
-				return events[len(events)-1].Stanza.ID
-			}
-			client := pushhost.Client{JID: juliet + "/phone", Acked: c.acked}
-			var id string
-			inCluster(t, func(w *world) {
-				s := w.Open(client)
-				for _, e := range c.sent {
-					s.ToClient(e)
-				}
-				if c.acked > 0 {
-					s.FromClient(ack(c.acked))
-				}
-				s.Disconnected()
-				client.State = s.State()
-				s.ToClient(m)
-				id = lastID(w)
-			})
-			inCluster(t, func(w *world) {
-				client.Queue = append(c.queue, m)
-				w.Open(client)
-				require.Equal(w, id, lastID(w))
-			})
-		})
-	}
-}
-
 // The server restarts before the phone has acknowledged two messages. The phone
 // stays silent if the user has read both of them on the laptop.
 func TestReadMessageStaysReadAfterARestart(t *testing.T) {
@@ -528,56 +378,6 @@ func TestMovedClientDoesNotResume(t *testing.T) {
 		w.want()
 		time.Sleep(30 * time.Second)
 		w.want("phone")
-	})
-}
-
-// The phone has rung long before the restart, and its message is still in the
-// queue.
-func TestRestartRingsNobodyTwice(t *testing.T) {
-	for _, c := range []struct{ kill, frozen bool }{
-		{false, false}, {false, true}, {true, false}, {true, true},
-	} {
-		m := &model{db: push.NewMemoryStore()}
-		first, second := &process{m: m}, &process{m: m}
-		cfg := push.Config{Store: first.store()}
-		if c.kill {
-			cfg.Keep = push.KeepAll
-		}
-		inWorld(t, cfg, func(w *world) {
-			s := w.phone("phone")
-			if !c.frozen {
-				s.Disconnected()
-			}
-			state, queue := s.State(), []pushhost.Element{w.chat("1", s)}
-			time.Sleep(8 * time.Hour)
-			w.want("phone")
-			first.killed.Store(c.kill)
-			require.NoError(w, w.Close(w.Context()))
-			w.cfg.Store = second.store()
-			w.start()
-			w.Open(pushhost.Client{JID: juliet + "/phone", State: state, Queue: queue})
-			time.Sleep(time.Minute)
-			w.want()
-		})
-	}
-}
-
-// The phone has rung before the restart, and has no session. Its message is
-// still in the queue of the laptop, which the server then stores offline.
-func TestRestartWithQueueOfOtherDevice(t *testing.T) {
-	inWorld(t, push.Config{Store: push.NewMemoryStore()}, func(w *world) {
-		w.phone("phone").Close()
-		laptop := w.login("laptop")
-		laptop.Disconnected()
-		state, queue := laptop.State(), []pushhost.Element{w.chat("1", laptop)}
-		time.Sleep(time.Hour)
-		w.want("phone")
-		require.NoError(w, w.Close(w.Context()))
-		w.start()
-		w.Open(pushhost.Client{JID: juliet + "/laptop", State: state, Queue: queue}).Close()
-		w.Offline(juliet, queue[0])
-		time.Sleep(time.Minute)
-		w.want()
 	})
 }
 

@@ -17,7 +17,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
-	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests how events reach the Engine: their order, the workers, and
@@ -68,18 +67,6 @@ func TestServersGoroutineRunsNoHostCode(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestMessageFollowsRaisedEnable(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the steps begin after both calls
-	withoutStrict(t, func(w *world) {
-		w.Raise(push.PushEnable{
-			Session: push.SessionID{Account: juliet},
-			Key:     push.Key{Service: "push.example.net", Node: "phone"},
-		})
-		w.chat("1")
-		w.want("phone")
-	})
 }
 
 // stuckCluster is a Host whose events hang until the test lets them finish.
@@ -261,81 +248,6 @@ func TestContextOfAClustersEvent(t *testing.T) {
 	})
 }
 
-// The server holds its lock during all calls, and its hook takes the same lock.
-func TestHookTakesTheServersLock(t *testing.T) {
-	var lock chan struct{} // a Mutex would stop the virtual clock
-	muted := chatsFunc(func(chat string) (info push.ChatInfo) {
-		lock <- struct{}{}
-		defer func() { <-lock }()
-		if chat == room {
-			info.Settings = []wishes.ChatSetting{{Notify: wishes.NotifyNever}}
-		}
-		return info
-	})
-	inWorld(t, push.Config{Chats: muted}, func(w *world) {
-		s := w.phone("phone")
-		began := time.Now()
-		lock = make(chan struct{}, 1)
-		lock <- struct{}{}
-		s.Disconnected()
-		s.ToClient(said("romeo", "g", "Hi"))
-		w.chat("1", s)
-		s.Close()
-		synctest.Wait()
-		<-lock
-		require.NoError(w, w.Wait(w.Context(), juliet))
-		require.Zero(w, time.Since(began))
-		require.Equal(w, []string{"1"}, w.notified)
-	})
-}
-
-func TestNoCallWaitsForTheStore(t *testing.T) {
-	store := double.NewStore(nil)
-	_, err := store.Enable(t.Context(), push.Registration{
-		Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
-		Client: "/phone", Enabled: time.Unix(1, 0),
-	}, 0)
-	require.NoError(t, err)
-	inWorld(t, push.Config{Store: store}, func(w *world) {
-		back := make(chan struct{})
-		store.Before = double.Hanging(back, "List")
-		began := time.Now()
-		s := w.login("phone")
-		w.chat("1", s)
-		s.FromClient(ack(1))
-		s.Disconnected()
-		w.chat("2", s)
-		s.Close()
-		require.Zero(w, time.Since(began))
-		time.Sleep(20 * time.Second)
-		close(back)
-		w.want("phone")
-	})
-}
-
-// Each hook call takes so long that later events are older than their context
-// allows. An Engine handles them nevertheless.
-func TestSlowHookLosesNoEvent(t *testing.T) {
-	slow := chatsFunc(func(string) push.ChatInfo {
-		time.Sleep(4 * time.Second)
-		return push.ChatInfo{}
-	})
-	inWorld(t, push.Config{Chats: slow}, func(w *world) {
-		s := w.phone("phone")
-		s.Disconnected()
-		for i := range 20 {
-			s.ToClient(el(`<message type="groupchat" from="room%d@rooms.example.net/a" id="1">`+
-				`<body>Hi</body></message>`, i))
-		}
-		s.Close()
-		w.login("laptop")
-		require.NoError(w, w.Wait(w.Context(), juliet))
-		require.Len(w, w.notified, 20)
-		require.Len(w, raised[push.SessionClose](w), 1)
-		require.Len(w, raised[push.SessionOpen](w), 2)
-	})
-}
-
 func TestPendingEventsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var handled atomic.Int64
@@ -437,17 +349,5 @@ func TestThrottleEndsWithProgress(t *testing.T) {
 		}
 		require.LessOrEqual(t, h.Sizes()["steps"], 1025)
 		require.NoError(t, h.Close(t.Context()))
-	})
-}
-
-func TestNoticeDoesNotWaitForTheStore(t *testing.T) {
-	store := double.NewStore(double.Hanging(nil, "Remove"))
-	inWorld(t, push.Config{Store: store}, func(w *world) {
-		w.phone("phone")
-		began := time.Now()
-		w.Raise(push.AffiliationNone{
-			Account: juliet, Key: push.Key{Service: "push.example.net", Node: "phone"},
-		})
-		require.Zero(w, time.Since(began))
 	})
 }

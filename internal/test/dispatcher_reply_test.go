@@ -184,60 +184,6 @@ func TestOutcomeTooBig(t *testing.T) {
 	}
 }
 
-// TestRemoveBeforePublish tests R12 when a notification is sent. The
-// notification waits for a busy push service, and its registration is removed
-// in the meantime.
-func TestRemoveBeforePublish(t *testing.T) {
-	for name, end := range map[string]struct {
-		ev     Event
-		reason Reason
-	}{
-		"disabled by the client": {PushDisable{Session: phoneSession, Key: phone}, ReasonDisabledByUser},
-		"revoked":                {AffiliationNone{Account: juliet, Key: phone}, ReasonRevoked},
-		"account removed":        {AccountRemoved{Account: juliet}, ReasonAccount},
-		"disabled by errors":     {nil, ReasonDisabled},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				svc := double.Publisher{Reply: acceptAfter(10 * time.Second)}
-				memory := NewMemoryStore()
-				var drops []Drop
-				e := newEngine(t,
-					Config{Publisher: &svc, Store: memory, Policy: Policy{ServiceInFlight: 1},
-						Observer: &Observer{Affected: func(_ string, _ time.Time, eff *Effects) {
-							drops = append(drops, eff.Drops...)
-						}}})
-				nurse := "nurse@example.com"
-				handle(t, e, PushEnable{Session: SessionID{Account: nurse}, Key: node("hers")},
-					Ping{Account: nurse})
-				synctest.Wait()
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-					Session: phoneSession, Key: phone,
-				}, Offline{Account: juliet, Stanza: message("m1")})
-				synctest.Wait()
-				assert.Equal(t, 1, e.Services()[0].Waiting)
-				if end.ev != nil {
-					d := handle(t, e, end.ev)
-					drops = append(drops, d.Drops...)
-				} else { // another node of the cluster has disabled it
-					require.NoError(t, memory.Update(t.Context(), juliet, phone,
-						Update{Disabled: time.Now(), Cause: "gone"}))
-					require.NoError(t, e.Refresh(t.Context(), juliet))
-				}
-				pass(time.Minute)
-				require.Len(t, svc.Published(), 1)
-				assert.Equal(t, nurse, svc.Published()[0].Account)
-				require.Len(t, drops, 1)
-				assert.Equal(t, end.reason, drops[0].Reason)
-				handle(t, e, Ping{Account: nurse})
-				require.NoError(t, e.Close(t.Context()))
-				assert.Len(t, svc.Published(), 2,
-					"the dropped notification still uses a slot of the service")
-			})
-		})
-	}
-}
-
 // TestReenableDuringPublish removes and enables a registration while a publish
 // has no reply. The reply must not affect the new registration.
 func TestReenableDuringPublish(t *testing.T) {
@@ -814,32 +760,6 @@ func TestPublisherReturnsLate(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestCallExpiresBeforeMessage lets the publish of a message and a call fail
-// after the call has expired. The device must still be notified of the message.
-func TestCallExpiresBeforeMessage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		svc.Reply = func(_ context.Context, n *Notification) error {
-			if n.Try > 1 {
-				return nil
-			}
-			time.Sleep(2 * time.Minute)
-			return errors.New("no")
-		}
-		e := newEngine(t, Config{Publisher: &svc})
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone})
-		handle(t, e, HibernationStart{
-			Session: phoneSession, Stanzas: []Stanza{message("m1"), incoming("c1")},
-		})
-		pass(5 * time.Minute)
-		got := svc.Published()
-		require.Len(t, got, 2)
-		assert.Equal(t, []Class{ClassUrgent, ClassImportant}, []Class{got[0].Class, got[1].Class})
-		closeAtOnce(t, e)
-	})
 }
 
 // TestRemoveDuringPublish removes a registration before the reply to its

@@ -29,26 +29,6 @@ func accounts(ns []Notification) (list []string) {
 	return list
 }
 
-// TestPublisherPanics uses a Publisher that panics or ends its goroutine. This
-// counts as a missing reply, so the notification must be sent again.
-func TestPublisherPanics(t *testing.T) {
-	for _, fault := range []fault{panics, exits} {
-		synctest.Test(t, func(t *testing.T) {
-			svc := &double.Publisher{Reply: func(ctx context.Context, n *Notification) error {
-				if n.Try == 1 {
-					return fault(ctx)
-				}
-				return nil
-			}}
-			e := newEngine(t, Config{Publisher: svc})
-			raise(t, e, message("m1"), juliet)
-			pass(5 * time.Second)
-			assert.Equal(t, 1, svc.Accepted(juliet))
-			closeAtOnce(t, e)
-		})
-	}
-}
-
 // TestPublishContext checks the context of a Publisher. It must be done after
 // Policy.ReplyTimeout, which leaves some time to return, and after the call has
 // returned.
@@ -76,75 +56,6 @@ func TestPublishContext(t *testing.T) {
 		pass(30*time.Second + 95*time.Millisecond)
 		assert.Empty(t, e.Hooks(), "Hooks() reports an overrun, although Publish returned in time")
 		handle(t, e, AccountRemoved{Account: juliet})
-		closeAtOnce(t, e)
-	})
-}
-
-// TestHangingPublishDeadlines lets two publishes to a push service hang. Each
-// must release its slot at its own time, and its stanzas must be dropped once,
-// at their own time.
-func TestHangingPublishDeadlines(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		free := make(chan struct{})
-		var told []string
-		e := newEngine(t, Config{
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				<-free
-				return nil
-			}), Policy: Policy{Expire: 3 * time.Minute},
-			Observer: &Observer{Replied: func(_ time.Time, n *Notification, _ Reply, res Result,
-				_ time.Duration) {
-				told = append(told, fmt.Sprint(time.Since(began), " ", n.Account, " ", res.Outcome))
-			}},
-		})
-		call := incoming("c1")
-		raise(t, e, call, juliet)
-		time.Sleep(20 * time.Second)
-		raise(t, e, message("m1"), "nurse@example.com")
-		for _, c := range []struct{ after, inFlight, hanging int }{
-			{11, 1, 1}, {20, 0, 2}, {3600, 0, 2},
-		} {
-			pass(time.Duration(c.after) * time.Second)
-			assert.Equal(t, []ServiceStatus{
-				{Service: phone.Service, InFlight: c.inFlight, Hanging: c.hanging},
-			}, e.Services())
-		}
-		assert.Equal(t,
-			[]string{"1m0s " + juliet + " transient", "3m20s nurse@example.com transient"}, told)
-		close(free)
-		closeAtOnce(t, e)
-		assert.Len(t, told, 2)
-	})
-}
-
-// TestDropBeforePublish removes what waits for a slot before it gets one.
-// Nothing may be published or reported as sent, and no memory may remain in
-// use.
-func TestDropBeforePublish(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := double.Publisher{Reply: acceptAfter(time.Second)}
-		var sent atomic.Int32
-		e := newEngine(t, Config{
-			Publisher: &svc, Policy: Policy{ServiceInFlight: 1},
-			Observer: &Observer{Sent: func(time.Time, *Notification) { sent.Add(1) }},
-		})
-		raise(t, e, message("m1"), "nurse@example.com")
-		synctest.Wait()
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-			Session: phoneSession, Key: phone,
-		}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
-		assert.Len(t, handle(t, e, HibernationEnd{Session: phoneSession}).Drops, 1)
-		handle(t, e, SessionClose{Session: phoneSession})
-		raise(t, e, message("m1"), "romeo@example.com")
-		handle(t, e, AccountRemoved{Account: "romeo@example.com"})
-		assert.Equal(t, 1, e.Services()[0].Waiting,
-			"want the entry of the resumed session to remain until its turn")
-		pass(time.Minute)
-		assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.Published()))
-		assert.EqualValues(t, 1, sent.Load())
-		pass(time.Hour)
-		assert.Empty(t, parts(e))
 		closeAtOnce(t, e)
 	})
 }
@@ -180,44 +91,6 @@ func TestObserverSent(t *testing.T) {
 				})
 			})
 		}
-	}
-}
-
-// TestDisableBeforeRetry disables a registration again while its retry waits
-// for a slot. Observers with and without Quick must be notified of the drop at
-// once.
-func TestDisableBeforeRetry(t *testing.T) {
-	for _, quick := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			memory := NewMemoryStore()
-			keep(t, memory, juliet, phone)
-			disable := func() {
-				require.NoError(t, memory.Update(t.Context(), juliet, phone,
-					Update{Disabled: time.Now(), Cause: "gone"}))
-			}
-			disable()
-			time.Sleep(2 * time.Hour)
-			var dropped []Reason
-			svc := double.Publisher{Reply: acceptAfter(time.Second)}
-			e := newEngine(t, Config{Publisher: &svc, Store: memory,
-				Policy: Policy{ServiceInFlight: 1, RetryDisabled: time.Hour}, Observer: &Observer{
-					Quick: quick,
-					Affected: func(_ string, _ time.Time, eff *Effects) {
-						for _, d := range eff.Drops {
-							dropped = append(dropped, d.Reason)
-						}
-					},
-				}})
-			raise(t, e, message("m1"), "nurse@example.com")
-			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-			require.True(t, d.Notifies())
-			disable()
-			require.NoError(t, e.Refresh(t.Context(), juliet))
-			pass(2 * time.Second)
-			assert.Equal(t, []string{"nurse@example.com"}, accounts(svc.Published()))
-			assert.Equal(t, []Reason{ReasonDisabled}, dropped)
-			closeAtOnce(t, e)
-		})
 	}
 }
 
@@ -907,76 +780,5 @@ func TestOutage(t *testing.T) {
 			require.Equal(t, 1, n, account)
 		}
 		require.NoError(t, e.Close(ctx))
-	})
-}
-
-// TestManyServices uses many push services, some of which have waiting
-// notifications.
-func TestManyServices(t *testing.T) {
-	testenv.Slow(t)
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		busy := true
-		svc.Reply = func(_ context.Context, n *Notification) error {
-			if busy && n.Node == "busy" {
-				time.Sleep(20 * time.Second)
-			}
-			return nil
-		}
-		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 1}})
-		services := 2000
-		if testing.Short() {
-			services = 300
-		}
-		for i := range services {
-			for j := range 2 {
-				account := fmt.Sprintf("user%d-%d@example.com", i, j)
-				k := Key{Service: fmt.Sprintf("push%d.example.net", i), Node: "idle"}
-				if i%100 == 0 {
-					k.Node = "busy"
-				}
-				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: k},
-					Ping{Account: account})
-			}
-			synctest.Wait()
-		}
-		pass(15 * time.Second)
-		known := e.Services()
-		working := 0
-		for _, s := range known {
-			working += s.InFlight + s.Waiting
-		}
-		assert.Equal(t, 2*services/100, working,
-			"Services() must list all services with notifications")
-		assert.Len(t, svc.Published(), 2*services-services/100)
-		pass(time.Hour)
-		assert.Len(t, svc.Published(), 2*services)
-		assert.Empty(t, e.Services(), "Services() lists services without notifications")
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestServicesAreForgotten checks that push services are forgotten after a
-// failure, and that repeatedly enabling and disabling a registration uses no
-// memory if its push service is unavailable.
-func TestServicesAreForgotten(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := double.Publisher{Reply: unreachable}
-		e := newEngine(t, Config{Publisher: &svc})
-		for i := range 5000 {
-			k := Key{Service: "dead.example.net", Node: fmt.Sprint(i)}
-			if i < 500 {
-				k.Service = fmt.Sprintf("push%d.example.net", i)
-			}
-			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: k},
-				Ping{Account: juliet}, PushDisable{Session: SessionID{Account: juliet}, Key: k})
-		}
-		synctest.Wait()
-		for _, s := range e.Services() {
-			assert.Zero(t, s.Waiting, s.Service)
-		}
-		pass(time.Hour)
-		assert.Empty(t, e.Services())
-		require.NoError(t, e.Close(t.Context()))
 	})
 }

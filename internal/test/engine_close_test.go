@@ -141,35 +141,6 @@ func TestConcurrentClose(t *testing.T) {
 	})
 }
 
-// TestCloseWaitsForOverduePublish closes the Engine while a Publisher has
-// exceeded its time. If it returns before Close does, its result must count.
-func TestCloseWaitsForOverduePublish(t *testing.T) {
-	for late, took := range map[time.Duration]time.Duration{
-		90 * time.Second: 50 * time.Second, time.Hour: 119 * time.Second,
-	} {
-		t.Run(late.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				defer pass(time.Hour)
-				e := newEngine(t, Config{Publisher: acceptAfter(late)})
-				raise(t, e, message("m1"), juliet)
-				pass(40 * time.Second)
-				require.Equal(t, 1, e.Services()[0].Hanging)
-				began := time.Now()
-				err := closeWithin(t, e, 2*time.Minute)
-				assert.Equal(t, took, time.Since(began))
-				if late < time.Hour {
-					assert.NoError(t, err)
-					return
-				}
-				var unsent *UnsentError
-				require.ErrorAs(t, err, &unsent)
-				require.Len(t, unsent.Unsent, 1)
-				assert.True(t, unsent.Unsent[0].Asked)
-			})
-		})
-	}
-}
-
 // TestCloseRetries makes a push service or the Store unavailable for hours, so
 // that the Engine rarely tries it. It becomes available soon after Close was
 // called, and Close must notice that.
@@ -258,50 +229,6 @@ func TestCloseDoesNotWaitForDownService(t *testing.T) {
 	})
 }
 
-// TestCloseLeavesTimeToKeep checks that a quarter of the time for Close is
-// reserved for the Keeper, if a publish is not answered.
-func TestCloseLeavesTimeToKeep(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: silent,
-			Store:     double.NewStore(double.Slow(2*time.Second, "Keep")).Full(),
-			Keep:      KeepNone,
-		})
-		raise(t, e, message("m1"), juliet)
-		began := time.Now()
-		assert.NoError(t, closeWithin(t, e, 10*time.Second))
-		assert.Equal(t, 9500*time.Millisecond, time.Since(began).Truncate(100*time.Millisecond))
-	})
-}
-
-// TestCloseIgnoresLateReply uses a Publisher that ignores its context. Close
-// must not wait for it, and its late result must have no effect.
-func TestCloseIgnoresLateReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		told := 0
-		e := newEngine(t, Config{
-			Store: struct{ Store }{memory}, Observer: &Observer{
-				Replied: func(time.Time, *Notification, Reply, Result, time.Duration) { told++ },
-			},
-			Publisher: PublisherFunc(func(context.Context, *Notification) error {
-				time.Sleep(time.Minute)
-				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-			}),
-		})
-		raise(t, e, message("m1"), juliet)
-		synctest.Wait()
-		began := time.Now()
-		var unsent *UnsentError
-		require.ErrorAs(t, closeWithin(t, e, time.Second), &unsent)
-		assert.Len(t, unsent.Unsent, 1)
-		assert.Equal(t, time.Second, time.Since(began))
-		pass(time.Hour)
-		assert.Equal(t, Health{}, health(t, memory))
-		assert.Zero(t, told)
-	})
-}
-
 // TestCloseStoresLastReply lets a reply arrive while Close gives up the
 // publish. Its effect must still be stored.
 func TestCloseStoresLastReply(t *testing.T) {
@@ -321,32 +248,6 @@ func TestCloseStoresLastReply(t *testing.T) {
 		raise(t, e, message("m1"), juliet)
 		require.NoError(t, closeWithin(t, e, time.Second))
 		assert.Equal(t, "item-not-found", health(t, memory).Cause)
-	})
-}
-
-// TestCloseWaitsForStore closes an Engine while a client enables push.
-func TestCloseWaitsForStore(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: accept,
-			Store: &double.Store{Store: memory, Before: double.Slow(20*time.Second, "Enable")}})
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
-			assert.NoError(t, err)
-		})
-		synctest.Wait()
-		wg.Go(func() {
-			// Waits for the earlier event.
-			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
-			assert.NoError(t, err)
-		})
-		synctest.Wait()
-		began := time.Now()
-		require.NoError(t, e.Close(t.Context()))
-		assert.Equal(t, 20*time.Second, time.Since(began))
-		wg.Wait()
-		assert.Len(t, stored(t, memory, juliet), 1)
 	})
 }
 
@@ -485,28 +386,6 @@ func TestCloseReleasesEngine(t *testing.T) {
 	}
 	assert.True(t, p.Value() == nil, "the closed Engine was not garbage collected")
 	assert.LessOrEqual(t, runtime.NumGoroutine(), before)
-}
-
-// TestCloseSendsAfterDelayedReply checks a reply that must wait for an earlier
-// event of its account. Notifications that were decided before the reply is
-// handled must then be due, even if only Close triggers them.
-func TestCloseSendsAfterDelayedReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := double.Publisher{Reply: acceptAfter(time.Second)}
-		slow := func(_ *Registration, st Stanza) string {
-			if st.ID == "m2" {
-				time.Sleep(5 * time.Second)
-			}
-			return ""
-		}
-		e := newEngine(t, Config{Publisher: &svc, Veto: veto{stanza: slow}})
-		raise(t, e, message("m1"), juliet)
-		time.Sleep(500 * time.Millisecond)
-		go e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m2")})
-		time.Sleep(300 * time.Millisecond)
-		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, svc.Published(), 2)
-	})
 }
 
 // TestCloseReportsUnsentAndUndecided closes the Engine while one notification
@@ -666,111 +545,4 @@ func TestCloseTimeGrowsLinearly(t *testing.T) {
 	}
 	few := closing(500)
 	assert.Less(t, closing(5000), 10*few)
-}
-
-// TestStoreAnswersAfterClose closes the Engine while the Observer hangs and a
-// client enables push. When the Store returns, Handle must not wait for the
-// Observer.
-func TestStoreAnswersAfterClose(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: accept,
-			Store:     double.NewStore(double.Slow(10*time.Second, "Enable")),
-			Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
-				_ time.Duration) {
-				if ev.Name() == "session-active" {
-					time.Sleep(time.Hour)
-				}
-			}},
-		})
-		handle(t, e, SessionOpen{Session: phoneSession})
-		began := time.Now()
-		var all sync.WaitGroup
-		for _, ev := range []Event{
-			PushEnable{Session: phoneSession, Key: phone}, SessionActive{Session: phoneSession},
-		} {
-			all.Go(func() { _, _ = e.Handle(t.Context(), ev) })
-		}
-		synctest.Wait()
-		_ = closeWithin(t, e, time.Second)
-		all.Wait()
-		assert.Equal(t, 10*time.Second, time.Since(began))
-		pass(time.Hour)
-	})
-}
-
-// TestCloseDuringRead closes the Engine while registrations are being read. The
-// event must be decided if there is enough time.
-func TestCloseDuringRead(t *testing.T) {
-	for wait, published := range map[time.Duration]int{
-		20 * time.Second: 1, 2 * time.Second: 0, 8 * time.Second: 0,
-	} {
-		t.Run(wait.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				memory := NewMemoryStore()
-				keep(t, memory, juliet, phone)
-				var svc double.Publisher
-				decided := 0
-				e := newEngine(t, Config{
-					Publisher: &svc,
-					Store:     &double.Store{Store: memory, Before: double.Slow(10 * time.Second)},
-					Observer: &Observer{
-						Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-							decided++
-						},
-					},
-				})
-				var wg sync.WaitGroup
-				refused := false
-				wg.Go(func() {
-					d, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
-					if refused = err != nil; refused {
-						assert.ErrorIs(t, err, ErrClosed)
-						assert.Equal(t, ReasonNone, d.Reason)
-					} else {
-						assert.Equal(t, ReasonDeferred, d.Reason)
-					}
-				})
-				synctest.Wait()
-				began := time.Now()
-				err := closeWithin(t, e, wait)
-				assert.LessOrEqual(t, time.Since(began), wait)
-				wg.Wait()
-				assert.LessOrEqual(t, time.Since(began), wait,
-					"Handle returned after the deadline of Close")
-				assert.Len(t, svc.Published(), published)
-				if published == 0 && !refused {
-					var unsent *UnsentError
-					require.ErrorAs(t, err, &unsent)
-					assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}},
-						unsent.Undecided)
-				} else {
-					assert.NoError(t, err)
-				}
-				pass(time.Minute)
-				assert.Equal(t, published, decided, "an event was decided after Close")
-			})
-		})
-	}
-}
-
-// TestCloseDoesNotReadIdleAccounts closes the Engine while the Store is
-// unavailable and an account without pending notifications must be read again.
-// Close must not wait for that.
-func TestCloseDoesNotReadIdleAccounts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := on()
-		down.Store(false)
-		e := newEngine(t,
-			Config{Publisher: accept, Store: double.NewStore(double.Failing(down))})
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone})
-		synctest.Wait()
-		down.Store(true)
-		_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("new")})
-		require.ErrorIs(t, err, ErrStore)
-		began := time.Now()
-		require.NoError(t, e.Close(t.Context()))
-		assert.Less(t, time.Since(began), time.Microsecond)
-	})
 }

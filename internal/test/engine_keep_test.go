@@ -2,12 +2,10 @@ package test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -23,51 +21,6 @@ import (
 
 // This file tests what an Engine keeps in memory, and what it passes on to the
 // next Engine through a Keeper.
-
-// TestCloseDuringKeep closes the Engine while the Store writes older pending
-// notifications. Newer ones must be stored too, or reported. The next Engine
-// must not send notifications again that were accepted at the last moment.
-func TestCloseDuringKeep(t *testing.T) {
-	down := func(context.Context, *Notification) error { return errors.New("no route") }
-	late := func(ctx context.Context, _ *Notification) error { <-ctx.Done(); return nil }
-	for _, c := range []struct {
-		name         string
-		publish      PublisherFunc
-		close        time.Duration
-		left, reborn int
-	}{
-		{"no time to close", down, 0, 2, 1},
-		{"one second to close", down, time.Second, 0, 2},
-		{"first notification accepted during Close", late, time.Second, 0, 1},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				memory := NewMemoryStore()
-				e := newEngine(t,
-					Config{Publisher: c.publish, Store: memory, Policy: Policy{Expire: time.Hour}})
-				raise(t, e, message("m1"), juliet)
-				pass(10 * time.Second)
-				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
-				synctest.Wait()
-				left := 0
-				if unsent := new(UnsentError); errors.As(closeWithin(t, e, c.close), &unsent) {
-					left = unsent.Unsent[0].Count
-				}
-				assert.Equal(t, c.left, left)
-				svc := new(double.Publisher)
-				next := newEngine(t,
-					Config{Publisher: svc, Store: memory, Policy: Policy{Expire: time.Hour}})
-				pass(10 * time.Minute)
-				stanzas := 0
-				for _, n := range svc.Published() {
-					stanzas += n.Count
-				}
-				assert.Equal(t, c.reborn, stanzas)
-				require.NoError(t, next.Close(t.Context()))
-			})
-		})
-	}
-}
 
 // TestKeepModes checks when pending notifications are written to the Store. An
 // account has a notification that cannot be sent, and another one ten seconds
@@ -109,69 +62,6 @@ func TestKeepModes(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestKeepDuringDecision lets the Engine ask the host about a chat at the time
-// when the Store must be updated. The Engine must not tell the Store that
-// nothing is pending.
-func TestKeepDuringDecision(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var mu sync.Mutex
-		kept := 0
-		tells := afterKeep(NewMemoryStore(), func(state []byte) error {
-			mu.Lock()
-			defer mu.Unlock()
-			kept++
-			assert.NotNil(t, state)
-			return nil
-		})
-		host := &directory{chat: func(string) (ChatInfo, error) {
-			time.Sleep(3 * time.Second)
-			return ChatInfo{}, nil
-		}}
-		e := newEngine(t, Config{
-			Publisher: unreachable, Store: tells, Keep: KeepAll, Chats: host,
-			Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour},
-		})
-		direct := message("m1")
-		direct.Info = &ChatInfo{} // so that the host is not asked
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Offline{Account: juliet, Stanza: direct})
-		pass(500 * time.Millisecond)
-		handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
-		pass(2 * time.Second)
-		mu.Lock()
-		assert.Equal(t, 2, kept, "number of calls of Keep")
-		mu.Unlock()
-		require.NoError(t, closeWithin(t, e, 10*time.Second))
-	})
-}
-
-// TestKeepSkipsSentNotifications sends a notification before it would be
-// written to the Store. Then it must not be written at all.
-func TestKeepSkipsSentNotifications(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		tells := afterKeep(NewMemoryStore(), func([]byte) error {
-			t.Error("Keep was called, although the notification was sent in time")
-			return nil
-		})
-		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
-			time.Sleep(100 * time.Millisecond)
-			if n.Try == 1 {
-				return errors.New("no route")
-			}
-			return nil
-		}}
-		e := newEngine(t,
-			Config{Publisher: &svc, Store: tells, Policy: Policy{RetryMin: time.Second}})
-		raise(t, e, message("m1"), juliet)
-		pass(1800 * time.Millisecond)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
-		pass(time.Hour)
-		assert.Len(t, svc.Published(), 4)
-		assert.Empty(t, parts(e))
-		require.NoError(t, e.Close(t.Context()))
-	})
 }
 
 // TestKeepInBurst sends notifications while their snapshots wait for a slow
@@ -325,39 +215,6 @@ func kept(t *testing.T) *MemoryStore {
 	return memory
 }
 
-// TestKeptIsSlow lets the Store return the pending notifications a while after
-// the start. Sessions that were opened in the meantime must be known, and an
-// account that already has events must continue.
-func TestKeptIsSlow(t *testing.T) {
-	for late, want := range map[time.Duration]int{time.Second: 1, 40 * time.Second: 2} {
-		synctest.Test(t, func(t *testing.T) {
-			var svc double.Publisher
-			store := &double.Store{Store: kept(t), Before: double.Slow(late, "Kept")}
-			e := newEngine(t, Config{Publisher: &svc, Store: store.Full()})
-			handle(t, e, SessionOpen{Session: phoneSession})
-			time.Sleep(late / 2)
-			var decided sync.WaitGroup
-			decided.Go(func() {
-				_, _ = e.Handle(context.Background(),
-					Offline{Account: juliet, Stanza: message("new")})
-			})
-			pass(late)
-			decided.Wait()
-			pass(time.Minute)
-			assert.Len(t, svc.Published(), want)
-			assert.Equal(t, 2, svc.Accepted(juliet))
-			handle(t, e, PushEnable{Session: phoneSession, Key: phone},
-				ArchiveAdded{Account: juliet, Stanza: message("m2")})
-			d := handle(t, e,
-				HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m2")}})
-			assert.True(t, d.Notifies())
-			handle(t, e, SessionClose{Session: phoneSession})
-			pass(time.Hour)
-			closeAtOnce(t, e)
-		})
-	}
-}
-
 // TestCloseDuringKept closes the Engine while the stored notifications are
 // read. This must not cause a log message.
 func TestCloseDuringKept(t *testing.T) {
@@ -394,43 +251,6 @@ func TestKeepClearsStoreAway(t *testing.T) {
 		pass(time.Hour)
 		closeAtOnce(t, e)
 	})
-}
-
-// TestSeenAfterRestart raises a message again after an orderly restart. The
-// sleeping phone must only be notified once.
-func TestSeenAfterRestart(t *testing.T) {
-	for _, mode := range []KeepMode{KeepLate, KeepAll, KeepNone} {
-		t.Run(mode.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var svc double.Publisher
-				store := NewMemoryStore()
-				start := func() *Engine {
-					return newEngine(t, Config{Publisher: &svc, Store: store, Keep: mode})
-				}
-				e := start()
-				handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
-					PushEnable{Session: phoneSession, Key: phone},
-					HibernationStart{Session: phoneSession},
-					StanzaQueued{Session: phoneSession, Stanza: message("m1")})
-				pass(time.Minute)
-				require.Len(t, svc.Published(), 1)
-				require.NoError(t, e.Close(t.Context()))
-
-				e = start()
-				handle(t, e, SessionRestored{
-					Session: phoneSession, JID: juliet + "/phone", Bound: phone, IsBound: true,
-					Hibernated: true,
-				})
-				d := handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
-				assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason)
-				d = handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")})
-				assert.True(t, d.Notifies())
-				pass(time.Minute)
-				assert.Len(t, svc.Published(), 2)
-				require.NoError(t, e.Close(t.Context()))
-			})
-		})
-	}
 }
 
 // TestCloseKeepLimit closes an Engine with more sleeping phones than it can

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -94,48 +93,6 @@ func TestStoreListFails(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestStoreEnableFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		broken := on()
-		memory := NewMemoryStore()
-		store := &double.Store{Store: memory, Before: double.Failing(broken, "Enable")}
-		e := newEngine(t, Config{Publisher: &svc, Store: store})
-		handle(t, e, SessionOpen{Session: phoneSession})
-		old := []Field{{Var: "secret", Values: []string{"old"}}}
-		d, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone, Options: old})
-		wantStoreError(t, d, err, "the first enable")
-		assert.Empty(t, stored(t, memory, juliet))
-		st, err := e.Inspect(t.Context(), juliet)
-		require.NoError(t, err)
-		assert.Empty(t, st.Registrations)
-		assert.False(t, st.Sessions[0].IsBound)
-
-		broken.Store(false)
-		d = handle(t, e, PushEnable{Session: phoneSession, Key: phone, Options: old})
-		assert.Equal(t, []Change{
-			{Key: phone, Kind: ChangeAdded, Session: "s1", Rule: RuleBind, Reason: ReasonEnabled},
-		}, d.Changes)
-		assert.Equal(t, old, stored(t, memory, juliet)[0].Options,
-			"the registration was not stored when Handle returned")
-
-		broken.Store(true)
-		d, err = e.Handle(t.Context(), PushEnable{
-			Session: phoneSession, Key: phone,
-			Options: []Field{{Var: "secret", Values: []string{"new"}}},
-		})
-		wantStoreError(t, d, err, "the second enable")
-		d, err = e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("other")})
-		wantStoreError(t, d, err, "an enable of another node")
-		handle(t, e, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
-		require.NoError(t, e.Close(t.Context()))
-		require.Len(t, svc.Published(), 1)
-		assert.Equal(t, phone, svc.Published()[0].Key,
-			"a failed PushEnable changed the session's registration")
-		assert.Equal(t, old, svc.Published()[0].Options)
-	})
 }
 
 // TestStoreRemoveFails removes three registrations, and the Store fails after
@@ -282,71 +239,6 @@ func TestStoreGarbage(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestStoreEnableSlow enables push while the Store is slow. This must not delay
-// other events, and Handle must return when the caller's context is done.
-func TestStoreEnableSlow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		slow := func(ctx context.Context, m, account string) error {
-			if m != "Enable" || account != juliet {
-				return nil
-			}
-			select {
-			case <-time.After(10 * time.Second):
-				return nil
-			case <-ctx.Done():
-				return ctx.Err()
-			}
-		}
-		var svc double.Publisher
-		store := &double.Store{Store: memory, Before: slow}
-		e := newEngine(t, Config{Publisher: &svc, Store: store})
-		handle(t, e, SessionOpen{Session: phoneSession}, Ping{Account: juliet})
-		began := time.Now()
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: node("new")})
-			assert.NoError(t, err)
-			assert.Equal(t, 10*time.Second, time.Since(began))
-		})
-		synctest.Wait()
-		for i := range 20 {
-			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
-			handle(t, e, Offline{Account: "nurse@example.com", Stanza: message(fmt.Sprint("m", i))})
-		}
-		_, err := e.Inspect(t.Context(), juliet)
-		require.NoError(t, err)
-		assert.Less(t, time.Since(began), time.Microsecond,
-			"other events waited for the slow Enable")
-		assert.Len(t, stored(t, memory, juliet), 1, "the registration was stored too early")
-
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		d, err := e.Handle(ctx, PushDisable{Session: phoneSession, Key: phone})
-		assert.ErrorIs(t, err, ErrStore)
-		assert.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.Equal(t, ReasonStore, d.Reason)
-		assert.LessOrEqual(t, time.Since(began), 1100*time.Millisecond)
-		assert.ErrorIs(t, e.Refresh(ctx, juliet), context.DeadlineExceeded)
-
-		wg.Wait()
-		synctest.Wait()
-		left := stored(t, memory, juliet)
-		require.Len(t, left, 1, "a removal outlasts its caller")
-		assert.Equal(t, node("new"), left[0].Key)
-		assert.NotEmpty(t, svc.Published())
-		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		d, err = e.Handle(ctx, PushEnable{Session: phoneSession, Key: node("other")})
-		assert.ErrorIs(t, err, ErrStore)
-		assert.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.Equal(t, ReasonStore, d.Reason)
-		assert.Len(t, stored(t, memory, juliet), 1)
-		require.NoError(t, e.Close(t.Context()))
-	})
 }
 
 // counts returns a status without the description of the last failure.

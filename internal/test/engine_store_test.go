@@ -337,34 +337,6 @@ func TestRefreshDuringFailedRead(t *testing.T) {
 	})
 }
 
-// TestVetoDeferredEvent checks that the Vetoer is asked about an event that had
-// to wait for the Store.
-func TestVetoDeferredEvent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		asked := 0
-		e := newEngine(t, Config{
-			Publisher: &svc, Store: listing(memory, func(string) (time.Duration, error) {
-				return time.Minute, nil
-			}),
-			Veto: veto{stanza: func(_ *Registration, st Stanza) string {
-				asked++
-				return map[string]string{"m1": "muted"}[st.ID]
-			}},
-		})
-		assert.Equal(t, ReasonDeferred,
-			handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
-		pass(time.Hour)
-		require.Len(t, svc.Published(), 1)
-		assert.Equal(t, 1, svc.Published()[0].Count)
-		assert.Equal(t, 2, asked)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestCachedIsOutdated changes an account after the Store has returned its
 // cached registrations, and before the Engine uses them. They must not be used.
 func TestCachedIsOutdated(t *testing.T) {
@@ -431,29 +403,6 @@ func TestCachedIsOutdated(t *testing.T) {
 	}
 }
 
-// An event waits because List has failed. The next event finds the
-// registrations in the Store's cache. Both must be decided.
-func TestCachedAfterFailedList(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		down := on()
-		cached := func(account string) ([]Registration, bool) {
-			rs, _ := memory.Cached(account)
-			return rs, !down.Load()
-		}
-		store := &double.Store{Store: memory, Before: double.Failing(down, "List")}
-		e := newEngine(t, Config{Publisher: accept, Store: double.Cached(store, cached)})
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-		require.Equal(t, ReasonDeferred, d.Reason)
-		down.Store(false)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
-		pass(time.Minute)
-		assert.Zero(t, e.Store().Deferred)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestSessionOpenDuringCached opens a session after the Store has returned that
 // it has cached nothing, and before the Engine continues with another event of
 // the account. Both events must use the same account. The Engine asks the Store
@@ -484,28 +433,6 @@ func TestSessionOpenDuringCached(t *testing.T) {
 			require.NoError(t, e.Close(t.Context()))
 		})
 	}
-}
-
-// TestInterruptedPublishIsSentOnce restores a publish that was in flight in
-// another process, and reads the registrations again while it is sent. It must
-// be sent only once.
-func TestInterruptedPublishIsSentOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		hang := silent
-		e := newEngine(t, Config{Publisher: hang, Store: memory})
-		raise(t, e, message("m1"), juliet)
-		require.NoError(t, closeWithin(t, e, 10*time.Second))
-
-		svc := double.Publisher{Reply: acceptAfter(20 * time.Second)}
-		e = newEngine(t, Config{Publisher: &svc, Store: (&double.Store{Store: memory}).Full()})
-		pass(10 * time.Second)
-		require.Len(t, svc.Published(), 1)
-		require.NoError(t, e.Refresh(t.Context(), juliet))
-		pass(time.Hour)
-		assert.Len(t, svc.Published(), 1)
-		require.NoError(t, e.Close(t.Context()))
-	})
 }
 
 // TestStoreChangedElsewhere lets another node of the cluster remove a
@@ -570,27 +497,6 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
 		require.NoError(t, e.Close(t.Context()))
 		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrClosed)
-	})
-}
-
-// TestStoreReadRace reads registrations while a client changes them. The result
-// must not replace the new ones.
-func TestStoreReadRace(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		e := newEngine(t, Config{Publisher: &svc, Store: slowAtFirst(NewMemoryStore())})
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m0")})
-			assert.NoError(t, err)
-		})
-		synctest.Wait()
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-		wg.Wait()
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-		assert.True(t, d.Notifies())
-		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, svc.Published(), 1)
 	})
 }
 

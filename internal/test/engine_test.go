@@ -471,25 +471,19 @@ func TestHooksCallEngine(t *testing.T) {
 		for name, with := range calls {
 			t.Run(in+" calls "+name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					h := new(faultyHost)
-					cfg := h.config(NewMemoryStore())
-					cfg.Observer = h.observer(in == "Quick")
-					e := newEngine(t, cfg)
+					var e *Engine
 					var nested, called atomic.Bool
-					callEngine := func(context.Context) error {
-						if !nested.Swap(true) { // avoids an endless recursion
+					callEngine := func(_ context.Context, hook, _ string) error {
+						if hook == in && !nested.Swap(true) { // avoids an endless recursion
 							called.Store(true)
 							with(e)
 							nested.Store(false)
 						}
 						return nil
 					}
-					h.follow(func(hook, _ string) fault {
-						if hook == in {
-							return callEngine
-						}
-						return nil
-					})
+					cfg := hookedConfig(NewMemoryStore(), callEngine)
+					cfg.Observer = (&double.Hooks{Before: callEngine}).Observer(in == "Quick")
+					e = newEngine(t, cfg)
 					do := func(ev Event) {
 						began := time.Now()
 						_, err := e.Handle(t.Context(), ev)
@@ -512,7 +506,6 @@ func TestHooksCallEngine(t *testing.T) {
 					do(PushDisable{Session: phoneSession, Key: phone})
 					assert.Less(t, time.Since(began), 5*time.Minute)
 					assert.True(t, called.Load())
-					h.follow(nil)
 					pass(time.Hour)
 					require.NoError(t, e.Close(t.Context()))
 					pass(time.Hour)

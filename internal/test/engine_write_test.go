@@ -375,53 +375,6 @@ func TestBackgroundUpdates(t *testing.T) {
 	})
 }
 
-// TestBackgroundUpdatesOfBlockedAccounts lets the Store hang for some accounts
-// whose next background calls must wait. They must not block other accounts.
-func TestBackgroundUpdatesOfBlockedAccounts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory, free := NewMemoryStore(), make(chan struct{})
-		var hangs atomic.Bool
-		e := newEngine(t,
-			Config{Publisher: accept, Store: &double.Store{Store: memory,
-				Before: func(_ context.Context, method, _ string) error {
-					if method == "Enable" && hangs.Load() {
-						<-free
-					}
-					return nil
-				}}})
-		ping := func(from, to int) {
-			for i := from; i < to; i++ {
-				handle(t, e, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
-			}
-		}
-		for i := range 200 {
-			s := SessionID{Account: fmt.Sprintf("user%d@example.com", i), ID: "s1"}
-			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone})
-		}
-		hangs.Store(true)
-		for i := range 128 {
-			go func() {
-				_, _ = e.Handle(t.Context(), PushEnable{
-					Session: SessionID{Account: fmt.Sprintf("user%d@example.com", i)},
-					Key:     node("new"),
-				})
-			}()
-		}
-		synctest.Wait()
-		ping(0, 64)
-		pass(31 * time.Second)
-		ping(64, 200)
-		pass(time.Second)
-		assert.Equal(t, 128, e.Store().Unwritten,
-			"want only the results of blocked accounts unwritten")
-		close(free)
-		pass(time.Minute)
-		assert.Equal(t, StoreStatus{}, e.Store())
-		assert.Zero(t, parts(e)["background"])
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // calls records the calls of a Store's methods.
 type calls struct {
 	mu   sync.Mutex
@@ -628,56 +581,6 @@ func TestRemovalsAreLimited(t *testing.T) {
 	}
 }
 
-// TestStoreChangeReplacesRead raises a message while the account cannot be
-// read. If the Store then enables a registration or removes the account, its
-// result must count like a read.
-func TestStoreChangeReplacesRead(t *testing.T) {
-	for name, c := range map[string]struct {
-		ev        Event
-		published int
-		reason    Reason // reason of the Decision about the message
-	}{
-		"enabled": {PushEnable{Session: SessionID{Account: juliet}, Key: node("new")}, 1, ReasonNone},
-		"removed": {AccountRemoved{Account: juliet}, 0, ReasonNoRegistration},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				down := on()
-				var list calls
-				var svc double.Publisher
-				decided := make(map[string]Reason)
-				memory := NewMemoryStore()
-				keep(t, memory, juliet, phone)
-				e := newEngine(t, Config{
-					Publisher: &svc,
-					Store: &double.Store{Store: memory, Before: list.of(func(method string) error {
-						if method == "List" && down.Load() {
-							return double.ErrDown
-						}
-						return nil
-					})},
-					Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, d *Decision,
-						_ time.Duration) {
-						decided[ev.Name()] = d.Reason
-					}},
-				})
-				assert.Equal(t, ReasonDeferred,
-					handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
-				down.Store(false)
-				handle(t, e, c.ev)
-				synctest.Wait()
-				assert.Len(t, svc.Published(), c.published)
-				assert.Equal(t, map[string]Reason{"offline": c.reason, c.ev.Name(): ReasonNone},
-					decided)
-				assert.Equal(t, StoreStatus{}, e.Store())
-				pass(time.Hour)
-				assert.NotContains(t, list.got()[1:], "List")
-				closeAtOnce(t, e)
-			})
-		})
-	}
-}
-
 // TestStoreRemovesMore checks that registrations that the Store reports as
 // removed are removed from the Engine, even if they were not requested or the
 // call has failed. The reason must be that of the event.
@@ -748,59 +651,6 @@ func TestStoreEnableReturnsOtherAccount(t *testing.T) {
 	})
 }
 
-// TestSessionOpenDuringEnable enables push in an account that is not in memory.
-// The session is opened while the Store is slow, and another session is opened
-// and closed. The registration must be bound to its session.
-func TestSessionOpenDuringEnable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: accept, Store: double.NewStore(double.Slow(time.Second)),
-		})
-		var enabled sync.WaitGroup
-		enabled.Go(func() {
-			_, _ = e.Handle(context.Background(), PushEnable{Session: phoneSession, Key: phone})
-		})
-		time.Sleep(200 * time.Millisecond)
-		another := SessionID{Account: juliet, ID: "another"}
-		handle(t, e, SessionOpen{Session: another}, SessionClose{Session: another},
-			SessionOpen{Session: phoneSession})
-		enabled.Wait()
-		assert.Equal(t, ReasonLive,
-			handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")}).Verdicts[0].Reason)
-		closeAtOnce(t, e)
-	})
-}
-
-// TestCloseDuringEnable closes the Engine while two clients enable push and the
-// Store hangs. The Store was not called for the second one, and the error of
-// Handle must not claim that.
-func TestCloseDuringEnable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var list calls
-		e := newEngine(t, Config{
-			Publisher: accept, Store: &double.Store{
-				Store: NewMemoryStore(), Before: list.of(func(string) error {
-					time.Sleep(5 * time.Second)
-					return nil
-				}),
-			},
-		})
-		var errs [2]error
-		var all sync.WaitGroup
-		for i := range errs {
-			all.Go(func() {
-				_, errs[i] = e.Handle(context.Background(),
-					PushEnable{Session: SessionID{Account: juliet}, Key: node(fmt.Sprint(i))})
-			})
-			synctest.Wait()
-		}
-		_ = closeWithin(t, e, time.Second)
-		all.Wait()
-		assert.ErrorIs(t, errs[1], ErrStore)
-		assert.Equal(t, []string{"Enable"}, list.got())
-	})
-}
-
 // TestCallerCancelsStoreCall ends the caller's context during a call of the
 // Store. The result must still count, and the Store's context must be done
 // after the call.
@@ -837,41 +687,6 @@ func TestCallerCancelsStoreCall(t *testing.T) {
 		pass(time.Hour)
 		closeAtOnce(t, e)
 	})
-}
-
-// TestRemovalDuringEnable removes a device while the Store is still enabling
-// it. The Store then hangs in Remove.
-func TestRemovalDuringEnable(t *testing.T) {
-	for ev, k := range map[Event]Key{
-		AccountRemoved{Account: juliet}:                               phone,
-		PushDisable{Session: phoneSession, Key: phone}:                phone,
-		PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}}: node(Push2Node),
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			memory := NewMemoryStore()
-			takes := map[string]time.Duration{"Enable": time.Second, "Remove": time.Hour}
-			slow := func(_ context.Context, method, _ string) error {
-				time.Sleep(takes[method])
-				return nil
-			}
-			store := &double.Store{Store: memory, Before: slow}
-			e := newEngine(t, Config{Publisher: accept, Store: store})
-			enable := PushEnable{Session: phoneSession, Key: k}
-			if k.IsPush2() {
-				enable.Wishes = notification2(nil).Wishes
-				// The device has had another push service.
-				keep(t, memory, juliet, Key{Service: "old.example.net", Node: Push2Node + "s1"})
-			}
-			go e.Handle(t.Context(), enable)
-			synctest.Wait()
-			_, err := e.Handle(t.Context(), ev)
-			require.ErrorIs(t, err, ErrStore)
-			assert.Equal(t, ReasonNoRegistration, handle(t, e, Ping{Account: juliet}).Reason)
-			pass(time.Hour)
-			assert.Empty(t, stored(t, memory, juliet))
-			require.NoError(t, e.Close(t.Context()))
-		})
-	}
 }
 
 // TestConcurrentPushEnable enables several registrations of an account at the

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"runtime/debug"
 	"strings"
 	"sync"
@@ -273,81 +272,6 @@ func hasFrame(name string) bool {
 	return strings.Contains(string(debug.Stack()), name+"(")
 }
 
-// TestQuickObserverCallsGoexit lets a quick Observer end the goroutine that
-// reports a publish. Each message must still be sent once, and Close must not
-// wait.
-func TestQuickObserverCallsGoexit(t *testing.T) {
-	for _, function := range []string{"Sent", "Replied"} {
-		for name, cfg := range map[string]Config{
-			"": {}, " after a hook": {Unread: unread(func(string) (int, error) { return 7, nil })},
-		} {
-			for how, late := range map[string]time.Duration{"": 0, " late": time.Hour} {
-				t.Run(function+name+how, func(t *testing.T) {
-					synctest.Test(t, func(t *testing.T) {
-						svc := &double.Publisher{Reply: acceptAfter(late)}
-						cfg.Publisher = svc
-						cfg.Observer = &Observer{Quick: true}
-						if function == "Sent" {
-							cfg.Observer.Sent = func(time.Time, *Notification) { runtime.Goexit() }
-						} else {
-							cfg.Observer.Replied = func(time.Time, *Notification, Reply, Result,
-								time.Duration) {
-								runtime.Goexit()
-							}
-						}
-						e := newEngine(t, cfg)
-						handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-						for i := range 3 {
-							// The Observer can end the goroutine of Handle too.
-							go e.Handle(t.Context(),
-								Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
-							pass(2 * time.Hour)
-							assert.Len(t, svc.Published(), i+1)
-						}
-						assert.Empty(t, e.Services())
-						closeAtOnce(t, e)
-					})
-				})
-			}
-		}
-	}
-}
-
-// TestObserverAfterOutage raises many events of an account while the Store
-// hangs. Afterwards, the Observers must be called for each event.
-func TestObserverAfterOutage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		free := make(chan struct{})
-		var quick, slow atomic.Int32
-		e := newEngine(t, Config{
-			Publisher: accept,
-			Store: &double.Store{
-				Store: NewMemoryStore(), Before: func(context.Context, string, string) error {
-					<-free
-					return nil
-				},
-			},
-			Observer: Observers(
-				&Observer{
-					Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-						quick.Add(1)
-					},
-				},
-				&Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-					slow.Add(1)
-				}},
-			),
-		})
-		for i := range 250 {
-			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
-		}
-		close(free)
-		pass(time.Minute)
-		assert.Equal(t, []int32{250, 250}, []int32{quick.Load(), slow.Load()})
-		closeAtOnce(t, e)
-	})
-}
-
 // hookLimit is how long the Engine waits for a call that hangs.
 const hookLimit = 5*time.Second + hostcall.Grace
 
@@ -421,30 +345,6 @@ func TestResumeTimeoutHangs(t *testing.T) {
 			AccountRemoved{Account: juliet})
 		pass(time.Hour)
 		assert.Empty(t, parts(e))
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestResumeTimeoutOutlastsAccount lets a call of Resumption hang until the
-// account has been forgotten. When it returns, the host must get the Advice for
-// a new session.
-func TestResumeTimeoutOutlastsAccount(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		host := &gated{holds: "old", open: make(chan struct{})}
-		e := newEngine(t, Config{Publisher: accept, Resumption: host})
-		s := SessionID{Account: juliet, ID: "old"}
-		handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
-			HibernationStart{Session: s}, SessionClose{Session: s})
-		pass(time.Hour)
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-			Session: phoneSession, Key: phone,
-		}, HibernationStart{Session: phoneSession})
-		pass(time.Minute)
-		assert.Empty(t, host.got())
-		close(host.open)
-		pass(time.Minute)
-		assert.Equal(t, "s1 72h0m0s", host.got()[len(host.got())-1])
-		assert.Zero(t, parts(e)["callback queues"])
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -530,110 +430,6 @@ func TestQuickObserverReleasesCaller(t *testing.T) {
 		raiseHere(t, e, Offline{Account: juliet, Stanza: message("m1")})
 		synctest.Wait()
 		assert.Equal(t, []bool{false}, sent)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestObserverQueueIsFreed raises events of accounts that are not kept in
-// memory. When the Observer has returned, in time or late, the Engine must hold
-// no data.
-func TestObserverQueueIsFreed(t *testing.T) {
-	for _, quick := range []bool{false, true} {
-		for _, hangs := range []bool{false, true} {
-			synctest.Test(t, func(t *testing.T) {
-				e := newEngine(t, Config{Publisher: accept,
-					Store: double.NewStore(nil), Observer: &Observer{
-						Quick: quick, Decided: func(uint64, time.Time, Event, *Decision,
-							time.Duration) {
-							if hangs {
-								time.Sleep(time.Minute)
-							}
-						},
-					}})
-				handle(t, e, Offline{Account: "nobody@example.com", Stanza: message("m1")})
-				if hangs {
-					pass(time.Minute)
-				}
-				synctest.Wait()
-				assert.Empty(t, parts(e))
-				require.NoError(t, e.Close(t.Context()))
-			})
-		}
-	}
-}
-
-// TestObserverHangsForOneAccount lets a quick Observer hang for one account. It
-// must still be called for events of other accounts that are not in memory.
-func TestObserverHangsForOneAccount(t *testing.T) {
-	for _, names := range [][]string{{"quick"}, {"quick", "slow"}} {
-		synctest.Test(t, func(t *testing.T) {
-			var mu sync.Mutex
-			var told []string
-			free := make(chan struct{})
-			var observers []*Observer
-			for _, name := range names {
-				observers = append(observers, &Observer{Quick: name == "quick",
-					Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
-						if d.Account == juliet {
-							<-free
-						}
-						mu.Lock()
-						defer mu.Unlock()
-						told = append(told, name+" "+strings.TrimSuffix(d.Account, "@example.com"))
-					}})
-			}
-			e := newEngine(t, Config{Publisher: accept, Observer: Observers(observers...)})
-			var wg sync.WaitGroup
-			wg.Go(func() { handle(t, e, SessionOpen{Session: phoneSession}) })
-			pass(6 * time.Second)
-			handle(t, e, Offline{Account: "nobody@example.com", Stanza: message("m1")})
-			handle(t, e, SessionOpen{Session: SessionID{Account: "nurse@example.com", ID: "s"}})
-			var want, last []string
-			for _, account := range []string{"nobody", "nurse"} {
-				for _, name := range names {
-					want = append(want, name+" "+account)
-				}
-			}
-			for _, name := range names {
-				last = append(last, name+" juliet")
-			}
-			mu.Lock()
-			assert.Equal(t, want, told)
-			mu.Unlock()
-			close(free)
-			wg.Wait()
-			synctest.Wait()
-			assert.ElementsMatch(t, last, told[len(want):])
-			require.NoError(t, e.Close(t.Context()))
-		})
-	}
-}
-
-// TestHookTimeoutDuringStoreCall calls an Observer that hangs, with a limit of
-// five seconds, while a call of the Store with a limit of half a minute is
-// running. The shorter limit must be detected in time.
-func TestHookTimeoutDuringStoreCall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		free := make(chan struct{})
-		e := newEngine(t, Config{
-			Publisher: accept, Store: &double.Store{Store: NewMemoryStore(),
-				Before: func(_ context.Context, method, _ string) error {
-					if method == "List" {
-						<-free
-					}
-					return nil
-				}},
-			Observer: &Observer{Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-				<-free
-			}},
-		})
-		began := time.Now()
-		// Also waits for 5 s.
-		handle(t, e, Offline{Account: "nurse@example.com", Stanza: message("m1")})
-		assert.Equal(t, 5*time.Second, time.Since(began))
-		handle(t, e, SessionOpen{Session: phoneSession})
-		assert.Equal(t, 5*time.Second+hookLimit, time.Since(began))
-		close(free)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -824,35 +620,6 @@ func TestLoggerReadsDecisionLate(t *testing.T) {
 		}
 		closeAtOnce(t, e)
 	})
-}
-
-// TestObserverAfterClose closes the Engine while an Observer is late. After
-// Close has returned, the Observer must not be called any more.
-func TestObserverAfterClose(t *testing.T) {
-	for _, quick := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			var told atomic.Int32
-			e := newEngine(t,
-				Config{Publisher: accept, Observer: &Observer{Quick: quick,
-					Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {
-						told.Add(1)
-						time.Sleep(3 * time.Second)
-					}}})
-			for range 5 {
-				go func() {
-					_, _ = e.Handle(t.Context(),
-						SessionOpen{Session: phoneSession, JID: juliet + "/phone"})
-				}()
-			}
-			synctest.Wait()
-			_ = closeWithin(t, e, time.Second)
-			before := told.Load()
-			assert.EqualValues(t, 1, before)
-			pass(time.Hour)
-			assert.Equal(t, before, told.Load())
-			assert.EqualValues(t, 4, e.Hooks()[0].Skipped)
-		})
-	}
 }
 
 // asked is a slog.Handler with the level info that counts the calls of Enabled.

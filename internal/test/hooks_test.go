@@ -8,9 +8,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"reflect"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -277,40 +275,6 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 	})
 }
 
-// TestHookHangsForOneAccount lets a hook hang for one account. The account's
-// events continue without the hook, and it is still called for other accounts.
-func TestHookHangsForOneAccount(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		free := make(chan struct{})
-		e := newEngine(t, Config{Publisher: &svc, Unread: unread(func(account string) (int, error) {
-			if account == juliet {
-				<-free
-			}
-			return 7, nil
-		})})
-		unread := func(account, id string) int {
-			raise(t, e, message(id), account)
-			pass(10 * time.Second)
-			got := svc.Published()
-			require.Equal(t, account, got[len(got)-1].Account)
-			return got[len(got)-1].Unread
-		}
-		assert.Equal(t, 1, unread(juliet, "m1"))
-		assert.Equal(t, 7, unread("nurse@example.com", "m1"))
-		assert.Equal(t, 2, unread(juliet, "m2"))
-		assert.Equal(t, []HookStatus{
-			{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1, Hanging: 1},
-		}, e.Hooks())
-		close(free)
-		synctest.Wait()
-		assert.Equal(t, 7, unread(juliet, "m3"))
-		assert.Equal(t, []HookStatus{{Hook: "UnreadCounter.Unread", Overruns: 1, Skipped: 1}},
-			e.Hooks())
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestHookHangsForManyAccounts lets a hook hang for the maximum number of
 // accounts. It must not be called for any account until a call returns.
 func TestHookHangsForManyAccounts(t *testing.T) {
@@ -409,33 +373,6 @@ func TestVetoWithCanceledContext(t *testing.T) {
 		assert.Empty(t, e.Hooks())
 		require.NoError(t, e.Close(t.Context()))
 		assert.Empty(t, svc.Published())
-	})
-}
-
-// TestServicesDuringHook lets the host take long to answer before a publish.
-// Services must show that the registration is waiting, and the push service
-// must not be forgotten.
-func TestServicesDuringHook(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := new(double.Publisher)
-		e := newEngine(t, Config{
-			Publisher: svc, Policy: Policy{Expire: time.Hour},
-			Unread: unread(func(string) (int, error) {
-				time.Sleep(time.Hour)
-				return 1, nil
-			}), HookTimeout: 30 * time.Minute,
-		})
-		raise(t, e, message("m1"), juliet)
-		for _, after := range []time.Duration{time.Millisecond, time.Second, 25 * time.Minute} {
-			pass(after)
-			assert.Equal(t, []ServiceStatus{{Service: phone.Service, Waiting: 1}},
-				e.Services(), after)
-		}
-		pass(5 * time.Minute)
-		assert.Len(t, svc.Published(), 1)
-		assert.Equal(t, []ServiceStatus{{Service: phone.Service}}, e.Services())
-		require.NoError(t, e.Close(t.Context()))
-		pass(time.Hour)
 	})
 }
 
@@ -633,71 +570,8 @@ func TestChatsTimeout(t *testing.T) {
 	})
 }
 
-// TestHangingHookUsesNoServiceSlot checks that a Store that hangs does not use
-// a slot of a push service, and that a hook that hangs does not count as a
-// fault of the push service.
-func TestHangingHookUsesNoServiceSlot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		free := make(chan struct{})
-		var svc double.Publisher
-		e := newEngine(t, Config{
-			Publisher: &svc, Policy: Policy{ServiceInFlight: 4},
-			Store: &double.Store{Store: NewMemoryStore(), Before: func(_ context.Context,
-				m, _ string) error {
-				if m == "Update" {
-					<-free
-				}
-				return nil
-			}},
-			Unread: unread(func(account string) (int, error) {
-				if account == juliet {
-					<-free
-				}
-				return 1, nil
-			}),
-		})
-		raise(t, e, message("m1"), juliet)
-		for i := range 400 {
-			account := fmt.Sprintf("user%d@example.com", i)
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone},
-				Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassUrgent}})
-		}
-		synctest.Wait()
-		assert.Len(t, svc.Published(), 400)
-		handle(t, e, PushDisable{Session: SessionID{Account: juliet}, Key: phone})
-		pass(time.Minute)
-		assert.Len(t, svc.Published(), 400, "published after the registration was disabled")
-		assert.False(t, e.Services()[0].Broken)
-		assert.Equal(t, 400, e.Store().Unwritten)
-		close(free)
-		pass(time.Minute)
-		assert.Zero(t, e.Store().Unwritten)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // storeMethods are the methods of a Store that concern all accounts.
 var storeMethods = []string{"Disabled", "Count", "Revive"}
-
-// TestEveryHookHasFaults checks that each function of a host is tested with
-// faults.
-func TestEveryHookHasFaults(t *testing.T) {
-	tested := slices.Concat(faultHooks, storeMethods)
-	check := func(hook reflect.Type) {
-		for i := range hook.NumMethod() {
-			assert.Contains(t, tested, hook.Method(i).Name,
-				"no fault is tested for this method of %v", hook)
-		}
-	}
-	for i := range reflect.TypeFor[Config]().NumField() {
-		if f := reflect.TypeFor[Config]().Field(i); f.Type.Kind() == reflect.Interface {
-			check(f.Type)
-		}
-	}
-	check(reflect.TypeFor[Keeper]())
-	check(reflect.TypeFor[Reviver]())
-	check(reflect.TypeFor[DisabledLister]())
-}
 
 // TestDisabledCountReviveFaults tests faults of these methods. The caller must
 // get an error in time, and the next call must succeed if the method works

@@ -37,7 +37,7 @@ import (
 func TestConfig(t *testing.T) {
 	publisher := accept
 	send := func(context.Context, string, []byte) error { return nil }
-	var none *faultyHost
+	var none *double.Hooks
 	for name, c := range map[string]struct {
 		cfg  Config
 		says []string // the beginnings of the error's lines
@@ -49,7 +49,7 @@ func TestConfig(t *testing.T) {
 		"Router of another host":     {Config{Host: "example.com", Publisher: &Router{Host: "example.org", Send: send}}, []string{`push: Config.Publisher is a Router of "example.org"`}},
 		"Router, but no Host":        {Config{Publisher: &Router{Host: "example.org", Send: send}}, []string{"push: Config.Host is empty"}},
 		"Router with negative Limit": {Config{Host: "example.com", Publisher: &Router{Host: "example.com", Send: send, Limit: -1}}, []string{"push: Config.Publisher is a Router with a negative Limit"}},
-		"nil pointers in interfaces": {Config{Host: "example.com", Publisher: publisher, Unread: none, Veto: none}, []string{"push: Config.Unread holds a nil *test.faultyHost", "push: Config.Veto holds a nil *test.faultyHost"}},
+		"nil pointers in interfaces": {Config{Host: "example.com", Publisher: publisher, Unread: none, Veto: none}, []string{"push: Config.Unread holds a nil *double.Hooks", "push: Config.Veto holds a nil *double.Hooks"}},
 		"nil PublisherFunc":          {Config{Host: "example.com", Publisher: PublisherFunc(nil)}, []string{"push: Config.Publisher holds a nil push.PublisherFunc"}},
 		"unknown KeepMode":           {Config{Host: "example.com", Publisher: publisher, Keep: KeepAll + 1}, []string{"push: Config.Keep is 3"}},
 		"negative durations":         {Config{Host: "example.com", Publisher: publisher, HookTimeout: -1, StoreTimeout: -time.Hour}, []string{"push: Config.HookTimeout is negative", "push: Config.StoreTimeout is negative"}},
@@ -131,8 +131,8 @@ func notifies(t *testing.T, cfg Config) (err error) {
 }
 
 func TestConfigFields(t *testing.T) {
-	var none *faultyHost
-	hook := configtest.Values{Works: []any{nil, &faultyHost{}}, Refused: []any{none}}
+	var none *double.Hooks
+	hook := configtest.Values{Works: []any{nil, &double.Hooks{}}, Refused: []any{none}}
 	configtest.Run(t, Config{Host: "example.com"}, notifies, map[string]configtest.Values{
 		"Host":          {Works: []any{"localhost", "bücher.example"}, Refused: []any{"", "Example.com", "a@example.com", "example.com/a", "exa mple.com", ".", "\x00"}},
 		"Publisher":     {Refused: []any{(*Router)(nil), &Router{}, PublisherFunc(nil)}},

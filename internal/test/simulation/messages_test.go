@@ -1,0 +1,400 @@
+package simulation
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file records for which messages a device must ring, and for which it may
+// ring. It knows none of the rules, but only what a user wants:
+//
+//   - A message that a device can get is received by it, read elsewhere, or
+//     notifies it.
+//   - Each notification is for a message of its own that the device has not
+//     received at once, and that the user has not read elsewhere.
+//   - Only the end of a connection lets a message notify again, and at most
+//     three times without progress; see user.nap.
+
+// device is a client that enables push.
+type device struct {
+	*user
+	name, service string
+	publishes     []*publish
+	debts         []*debt
+
+	// doubts contains the times in which it was not registered for certain. If
+	// it is registered now, since is the end of the last one, and otherwise
+	// forever.
+	doubts spans
+	since  time.Duration
+	// removedAt is when the library was done with its removal, and deletedAt
+	// when its row was deleted in the database. They can be forever.
+	removedAt, deletedAt time.Duration
+
+	inFlight, backoff spans // its publishes, and the pauses after failed ones
+	failingSince      time.Duration
+}
+
+// A publish is a call of the Publisher.
+type publish struct {
+	span
+	class           push.Class
+	process         *process
+	accepted, hangs bool
+	// mayRepeat is set for a call whose reply came after it had expired.
+	mayRepeat bool
+}
+
+// ringsSince returns the accepted publishes since a time that alert the user.
+func (d *device) ringsSince(at time.Duration) (rings []*publish) {
+	for _, pub := range d.publishes {
+		if pub.accepted && pub.class > push.ClassPlain && pub.from >= at {
+			rings = append(rings, pub)
+		}
+	}
+	return rings
+}
+
+// A debt says that a device must be notified of a message, within some time.
+type debt struct {
+	message                *message
+	from, within, waivedAt time.Duration
+}
+
+// message is a message that should alert the user.
+type message struct {
+	name, chat       string
+	archived, inRoom bool
+	private          bool // it is a private message in the room
+	isCall, isSpam   bool
+	at               time.Duration
+	fates            map[string]*fate // by client
+	// mayRepeat is set if a restart has lost which devices the message has
+	// notified, or if a notified device has come back without acknowledging it.
+	mayRepeat bool
+	// displaced is set if a restart or a flood may have made the Engine forget
+	// that the user has read the message.
+	displaced bool
+}
+
+// fate is what has become of a message on one client.
+type fate struct {
+	debt *debt // nil if the device need not be notified
+	// untilEnd is set if nobody can know before the session ends that the
+	// message has not arrived.
+	untilEnd bool
+	// reasons contains the times at which the device had a reason to ring.
+	reasons         []time.Duration
+	queued, arrived bool
+	// fetched is set if a query's result stands for the message in the queue.
+	fetched bool
+	// forgotten is set if a restart has lost that the message has arrived.
+	forgotten bool
+	// readAt is when the user has read the message on another device, or zero.
+	readAt time.Duration
+	// mayRingAtEnd is set if the end of the session is a reason to ring.
+	mayRingAtEnd bool
+}
+
+// mayRing records that the device has a reason to ring now.
+func (u *user) mayRing(f *fate) { f.reasons = append(f.reasons, u.now()) }
+
+// owe records that a client's device must be notified, unless it gets the
+// message. That must happen at once unless the client may still get it.
+func (u *user) owe(m *message, c *client) {
+	f := m.fates[c.name]
+	u.mayRing(f)
+	d := u.device(c.name)
+	if f.debt != nil || f.arrived || f.readAt != 0 || d == nil || m.at < d.since || m.isSpam {
+		return
+	}
+	f.debt = &debt{message: m, from: u.now(), within: promptly, waivedAt: forever}
+	if c.session != nil && !(c.cut && f.queued) {
+		f.debt.within += ackTimeout
+	}
+	d.debts = append(d.debts, f.debt)
+}
+
+// waive records that the device need not be notified any more.
+func (u *user) waive(f *fate) {
+	if f.debt != nil {
+		f.debt.waivedAt = u.now()
+	}
+	f.debt = nil
+	f.untilEnd = false
+}
+
+// oweAnew lets the time for a notification begin again.
+func (u *user) oweAnew(m *message, c *client) {
+	if f := m.fates[c.name]; f.debt != nil || f.untilEnd {
+		u.waive(f)
+		u.owe(m, c)
+	}
+}
+
+// oweAtEnd records that the device must be notified when its session ends.
+func (u *user) oweAtEnd(f *fate) {
+	u.waive(f)
+	f.untilEnd = f.readAt == 0
+}
+
+func (u *user) arrived(m *message) {
+	m.at = u.now()
+	m.fates = make(map[string]*fate)
+	u.messages = append(u.messages, m)
+	for _, c := range u.clients {
+		m.fates[c.name] = new(fate)
+		if m.archived || m.inRoom || m.isCall { // it is for each device
+			u.owe(m, c)
+		}
+	}
+}
+
+// queued records that the server sends a message to a client.
+func (u *user) queued(m *message, c *client) {
+	f := m.fates[c.name]
+	f.queued = true
+	isNew := m.at == u.now()
+	switch {
+	case c.frozen || c.cut:
+		if isNew {
+			u.waive(f) // the copy decides how soon
+		}
+		u.owe(m, c)
+		if !u.streamManagement {
+			u.oweAtEnd(f)
+		}
+	case isNew && !m.isCall:
+		f.reasons = nil
+	}
+}
+
+// fetched records that the server sends a message as the result of a query. A
+// device that still lacks the message gets new time to acknowledge it.
+func (u *user) fetched(m *message, c *client) {
+	f := m.fates[c.name]
+	if !c.frozen || f.arrived || f.queued {
+		return
+	}
+	f.fetched = true
+	f.mayRingAtEnd = !u.streamManagement
+	u.mayRing(f)
+	u.oweAnew(m, c)
+	if f.debt != nil && !u.streamManagement {
+		u.oweAtEnd(f)
+	}
+}
+
+// heldBack records that the server does not send a message yet.
+func (u *user) heldBack(m *message, c *client) {
+	u.waive(m.fates[c.name])
+	m.fates[c.name] = new(fate)
+}
+
+// overflowed records that pushhost's lists are full. A message that has to
+// leave a list notifies early.
+func (u *user) overflowed() {
+	for _, m := range u.messages {
+		m.displaced = true
+		m.mayRepeat = m.mayRepeat || !u.archive // its ID can be lost
+		for _, f := range m.fates {
+			if !f.arrived {
+				u.mayRing(f)
+			}
+		}
+	}
+}
+
+func (u *user) received(m *message, c *client) {
+	f := m.fates[c.name]
+	u.waive(f)
+	f.arrived = true
+}
+
+// stored records that the server reports a message as stored offline.
+func (u *user) stored(m *message) {
+	anywhere := false
+	for _, f := range m.fates {
+		anywhere = anywhere || f.arrived
+	}
+	for _, c := range u.clients {
+		if f := m.fates[c.name]; !anywhere && m.at == u.now() {
+			u.owe(m, c)
+		} else if !f.arrived || f.forgotten || m.mayRepeat {
+			u.mayRing(f)
+		}
+	}
+}
+
+// read records that the user has read a chat on a client, up to the message
+// last. If last is nil, the user has read the whole chat. The client itself may
+// lack some of the messages, and can still be notified of them.
+func (u *user) read(chat string, last *message, c *client) {
+	for _, m := range u.messages {
+		for name, f := range m.fates {
+			if m.chat != chat {
+				continue
+			}
+			if name != c.name && f.readAt == 0 {
+				f.readAt = u.now()
+				f.mayRingAtEnd = f.mayRingAtEnd || f.untilEnd
+			}
+			// The reading device's pending notifications are dropped too.
+			if name != c.name || u.now()-m.at >= ackTimeout || f.queued {
+				u.waive(f)
+			}
+		}
+		if m == last {
+			break
+		}
+	}
+}
+
+// mayRingAgain allows the device one more ring for its unacknowledged messages,
+// unless it has had a ring and three repetitions since its last progress. That
+// ring is matched with a message of its own, which no device needs.
+func (u *user) mayRingAgain(c *client, progress time.Duration) {
+	if d := u.device(c.name); d == nil || len(d.ringsSince(progress)) > 3 {
+		return
+	}
+	m := &message{name: "a repetition"}
+	u.arrived(m)
+	for _, f := range m.fates {
+		f.arrived = true
+	}
+	u.mayRing(m.fates[c.name])
+}
+
+// loggedIn records that the client fetches what it has missed.
+func (u *user) loggedIn(c *client) {
+	for _, m := range u.messages {
+		f := m.fates[c.name]
+		// If it then misses another copy, it can be notified again.
+		m.mayRepeat = m.mayRepeat || !f.arrived && f.reasons != nil
+		u.waive(f)
+	}
+}
+
+// resumed records that the client gets new time to acknowledge its queue. It
+// needs no notification to fetch other messages, because it is awake.
+func (u *user) resumed(c *client) {
+	for _, m := range u.messages {
+		if f := m.fates[c.name]; f.queued || f.fetched {
+			u.oweAnew(m, c)
+		} else {
+			u.waive(f)
+		}
+	}
+}
+
+func (u *user) ended(c *client) {
+	for _, m := range u.messages {
+		if f := m.fates[c.name]; f.untilEnd {
+			u.oweAnew(m, c)
+		} else if f.mayRingAtEnd && !f.arrived {
+			u.mayRing(f)
+		}
+	}
+}
+
+// doubt records that the device may no longer be registered.
+func (d *device) doubt() {
+	if d.since != forever {
+		d.since = forever
+		d.doubts.begin(d.now())
+	}
+	for _, m := range d.messages {
+		d.waive(m.fates[d.name])
+	}
+}
+
+// enabled records that the server has confirmed a request to enable push.
+func (d *device) enabled() {
+	d.since = d.now()
+	d.doubts[len(d.doubts)-1].to = d.now()
+	for _, m := range d.messages {
+		m.mayRepeat = true // a new registration remembers nothing
+		m.displaced = true
+		m.fates[d.name].forgotten = true
+	}
+}
+
+// A loss says what the end of a process may have lost.
+type loss struct {
+	since   time.Duration // the notifications that were due after this time
+	history bool          // which messages have notified
+	killed  bool
+}
+
+func (u *user) restarted(lost loss) {
+	u.forget()
+	for _, m := range u.messages {
+		m.mayRepeat = m.mayRepeat || lost.history || lost.killed && !u.archive
+		m.displaced = true
+		for _, f := range m.fates {
+			u.restartFate(m, f, lost)
+		}
+	}
+	for _, d := range u.devices {
+		if n := len(d.publishes); n > 0 && d.publishes[n-1].to >= lost.since {
+			d.doubts.add(u.now(), u.now()) // the Keeper may still have that notification
+		}
+		if lost.since != forever && d.isStored() {
+			d.removedAt = forever
+		}
+	}
+}
+
+func (u *user) restartFate(m *message, f *fate, lost loss) {
+	f.forgotten = f.arrived
+	if f.readAt != 0 && !f.arrived { // the Engine stores no message that was read
+		m.mayRepeat = true
+		u.mayRing(f)
+	}
+	isLost := f.debt != nil && f.debt.from+f.debt.within >= lost.since
+	if isLost || f.untilEnd && lost.since != forever {
+		u.waive(f)
+	}
+	if f.queued && (m.mayRepeat || !f.arrived) {
+		u.mayRing(f)
+	}
+}
+
+// isInDoubt reports whether a ring needs no message, because it may come from a
+// time in which the library could not know better.
+func (d *device) isInDoubt(ring time.Duration) bool {
+	return slices.ContainsFunc(slices.Concat(d.doubts, d.outages), func(s *span) bool {
+		return s.from <= ring && d.delay(s.to, ring) <= promptly
+	})
+}
+
+// explains reports whether a ring can be for m.
+func (d *device) explains(m *message, ring time.Duration) bool {
+	f := m.fates[d.name]
+	if m.at > ring || d.isKnownAsRead(m, ring) {
+		return false
+	}
+	if m.isSpam && !d.vetoFailed.overlap(m.at, ring) && d.process.failedVetoes <= hookSlots {
+		return false
+	}
+	// If a cluster has lost the events of m, it notifies when the queue is
+	// reported again.
+	if d.outages.overlap(m.at, m.at+ackTimeout) && (f.queued || f.fetched) && f.reasons != nil {
+		return true
+	}
+	return slices.ContainsFunc(f.reasons, func(at time.Duration) bool {
+		return at <= ring && d.delay(at, ring) <= ackTimeout+promptly
+	})
+}
+
+// isKnownAsRead reports whether the Engine must have known at the time of a
+// ring that the user has read m on another device.
+func (d *device) isKnownAsRead(m *message, ring time.Duration) bool {
+	readAt := m.fates[d.name].readAt
+	if readAt == 0 || m.displaced || !m.archived && !m.inRoom || d.outages.overlap(m.at, ring) {
+		return false
+	}
+	return uncovered(readAt, ring, d.excusesForEvents(readAt, ring)) > 10*time.Millisecond
+}

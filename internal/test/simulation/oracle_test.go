@@ -1,0 +1,362 @@
+package simulation
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/probe"
+)
+
+// This file judges a simulation by docs/guarantees.md. It takes its numbers and
+// its excuses from that page, and none from the library's code.
+
+const (
+	// promptly is the time within which a due notification is published: the
+	// pause since the last one, the read before it, and some slack.
+	promptly = 2500 * time.Millisecond
+	// callTime is that time for a call.
+	callTime = time.Second
+	// ackTimeout is how long a connected client may take to acknowledge.
+	ackTimeout = 30 * time.Second
+	// ignoredDelay is the delay by devices that a push service ignores.
+	ignoredDelay = 2 * time.Second
+
+	hookSlots  = 32
+	hookTurn   = 5100 * time.Millisecond
+	storeSlots = 64
+	storeTurn  = 30 * time.Second
+	storeRetry = 30 * time.Second // the longest pause after a failed call
+
+	// servicePause is the longest pause after a push service has not replied.
+	// Within slowStart, it may then get one publish at a time.
+	servicePause = 100 * time.Second
+	slowStart    = 15 * time.Minute
+	// recovery is the time after a cluster's outage until pushhost has made up
+	// for the lost events.
+	recovery = 45 * time.Second
+)
+
+// This part contains the excuses: the times that do not count as a delay.
+
+// excusesForEvents returns the times for which the user's events may have
+// waited between from and to.
+func (u *user) excusesForEvents(from, to time.Duration) []spans {
+	list := append(u.excusesForHooks(), u.down)
+	if u.needsStore.overlap(from, to) {
+		list = append(list, u.excusesForStore()...)
+	}
+	if u.down.overlap(from, to) { // the notification may be in the Keeper
+		list = append(list, u.unrestored)
+	}
+	return list
+}
+
+// excusesForHooks returns the times in which a hook was slow for the user, or
+// had no free slot. A cluster's outage counts like that.
+func (u *user) excusesForHooks() []spans {
+	list := []spans{u.outages, u.hookCalls}
+	for _, hook := range u.hooks {
+		list = append(list, u.line(hook).full)
+	}
+	return list
+}
+
+// excusesForStore returns the times in which the Store was slow or failed for
+// the user.
+func (u *user) excusesForStore() []spans {
+	return []spans{u.storeCalls, u.line("Store").full, u.starting}
+}
+
+// delay returns how long a notification has waited between from and to without
+// an excuse.
+func (d *device) delay(from, to time.Duration) time.Duration {
+	list := append(d.excusesForEvents(from, to), d.inFlight, d.backoff,
+		d.line(d.service).full, d.line(d.service+" is silent").full)
+	ignores := d.line(d.service + " ignores").full
+	if !ignores.overlap(from, to) {
+		return uncovered(from, to, list)
+	}
+	if d.backoff.overlap(from-time.Hour, to) { // it is no first try
+		list = append(list, ignores)
+	}
+	return uncovered(from, to, list) - ignoredDelay
+}
+
+// published records the end of a publish, and the pause that may follow it.
+func (d *device) published(pub *publish, n *push.Notification, err error, isIgnored bool) {
+	now := d.now()
+	pub.to = now
+	d.inFlight.add(pub.from, now)
+	d.activeAt = now
+	var reply *push.ReplyError
+	switch {
+	case pub.process.ended:
+		return
+	case err == nil:
+		pub.accepted = true
+		pub.mayRepeat = n.Class == push.ClassUrgent && time.Since(n.Since) >= time.Minute
+		d.failingSince = 0
+		return
+	case err == replies["says gone"]:
+		d.doubt()
+	case isIgnored:
+		d.line(d.service+" ignores").full.add(now, now+servicePause)
+	case !errors.As(err, &reply):
+		d.line(d.service+" is silent").full.add(now, now+servicePause)
+	}
+	d.failingSince = cmp.Or(d.failingSince, now)
+	d.backoff.add(now, now+min(max((now-d.failingSince)/4, 5*time.Minute), time.Hour))
+}
+
+// stopped records what the end of a process may have lost of the user's state.
+func (u *user) stopped(e *ending) {
+	// A kill loses the last seconds. Close loses nothing unless it says so.
+	from := e.from
+	if e.killed {
+		from -= promptly + 3*time.Second
+	}
+	inTrouble := overlap(from, e.to, append(u.excusesForHooks(), u.excusesForStore()...)) ||
+		u.unrestored.overlap(from, e.to)
+	lost := loss{since: forever, killed: e.killed}
+	switch {
+	case e.killed && (inTrouble || !u.keeper || u.keep == push.KeepNone):
+		lost.since = 0
+	case e.killed:
+		lost.since = from
+	case e.err != nil && (inTrouble || !u.keeper):
+		lost.since = 0
+	}
+	lost.history = lost.since == 0 || !u.keeper || e.killed && u.keep != push.KeepAll
+	u.restarted(lost)
+}
+
+// keptFailed is called after a call of Kept that was in trouble. The Engine
+// waits for two calls, but for no longer than storeTurn. It then goes on
+// without knowing which messages have notified.
+func (p *process) keptFailed(call span) {
+	p.keptCalls++
+	if p.keptCalls == 1 {
+		p.starting.add(call.from, min(call.to, call.from+storeTurn)+time.Second)
+	}
+	if p.keptCalls == 1 && call.to < call.from+storeTurn {
+		return
+	}
+	for _, u := range p.users {
+		for _, m := range u.messages {
+			m.mayRepeat = m.mayRepeat || m.at <= p.startedAt
+		}
+	}
+}
+
+// This part contains the checks.
+
+// checkNotified checks the main promise, and those about delays.
+func (d *device) checkNotified() {
+	for _, debt := range d.debts {
+		end := min(debt.waivedAt, d.now())
+		if rings := d.ringsSince(debt.message.at); len(rings) > 0 {
+			end = min(end, rings[0].from)
+		}
+		const detail = "it had waited %v too long for %s at %v"
+		if late := d.delay(debt.from, end) - debt.within; late > time.Minute {
+			d.breaks("a phone is notified", detail, late, debt.message.name, end)
+		} else if late > 0 {
+			d.breaks("nobody waits for somebody else", detail, late, debt.message.name, end)
+		}
+		if debt.message.isCall && debt.from == debt.message.at {
+			d.checkCall(debt.from, debt.waivedAt)
+		}
+	}
+}
+
+// checkCall checks that a call overtakes the device's other notifications.
+func (d *device) checkCall(at, end time.Duration) {
+	var hanging spans
+	within := callTime
+	for _, pub := range d.publishes {
+		isMissed := pub.from-at >= time.Minute
+		if pub.from >= at && (pub.class == push.ClassUrgent || isMissed) {
+			end = min(end, pub.from)
+			break
+		}
+		if pub.hangs {
+			hanging = append(hanging, &pub.span)
+		}
+		if pub.to > at {
+			within = callTime + time.Second
+		}
+	}
+	end = min(end, at+time.Minute)
+	list := append(d.excusesForEvents(at, end), hanging, d.line(d.service+" for calls").full)
+	if late := uncovered(at, end, list) - within; late > 0 {
+		d.breaks("a call does not wait", "it had waited %v too long at %v", late, end)
+	}
+}
+
+// checkOnlyOnce checks that each ring has a message of its own, which the
+// device has not received at once, and the user has not read elsewhere.
+func (d *device) checkOnlyOnce() {
+	// Match the rings with messages, by augmenting paths.
+	ringOf := make(map[*message]time.Duration)
+	var match func(time.Duration, map[*message]bool) bool
+	match = func(ring time.Duration, tried map[*message]bool) bool {
+		for _, m := range d.messages {
+			if tried[m] || !d.explains(m, ring) {
+				continue
+			}
+			tried[m] = true
+			if other, taken := ringOf[m]; !taken || m.mayRepeat || match(other, tried) {
+				ringOf[m] = ring
+				return true
+			}
+		}
+		return false
+	}
+	for _, pub := range d.ringsSince(0) {
+		if !pub.mayRepeat && !d.isInDoubt(pub.from) && !match(pub.from, make(map[*message]bool)) {
+			d.breaks("a phone is notified only once",
+				"it rang at %v without a reason, or twice", pub.from)
+		}
+	}
+}
+
+// checkPublish checks a publish that begins now.
+func (d *device) checkPublish(n *push.Notification) {
+	now := d.now()
+	d.checkPrivate(n.Sender + n.Body)
+	isInFlight := func(p *publish) bool { return p.to == forever && !p.process.ended }
+	if slices.ContainsFunc(d.publishes, isInFlight) {
+		d.breaks("a phone gets one publish at a time", "it gets a second one at %v", now)
+	}
+	if now > d.removedAt {
+		d.breaks("a removed phone is silent", "it gets a publish at %v", now)
+	}
+	since := now - 5*time.Minute
+	if since > d.deletedAt && !overlap(since, now, append(d.excusesForStore(), d.down)) {
+		d.breaks("a deleted phone falls silent", "it gets a publish at %v", now)
+	}
+}
+
+// checkReadIsNeeded is called when a read begins. One read may be left over
+// from earlier work. But it must not be repeated if nothing waits for it.
+func (u *user) checkReadIsNeeded() {
+	last := u.lastRead
+	u.lastRead = u.now()
+	if u.removing {
+		u.activeAt = u.now()
+	}
+	mayWait := func(d *device) bool { return d.delay(u.activeAt, last) <= ackTimeout+promptly }
+	const promise = "the Store is not polled"
+	if last-u.activeAt <= ackTimeout || u.breaches[promise] != nil {
+		return // the search is slow
+	}
+	if !slices.ContainsFunc(u.devices, mayWait) {
+		u.breaks(u, promise, "nothing waits for the read at %v", u.now())
+	}
+}
+
+// checkIdle is called when no user has had a session or a message for a week.
+func (s *server) checkIdle() {
+	p := s.process
+	if s.now()-p.lastCall < 4*24*time.Hour {
+		s.breaks(nil, "an idle server does no work", "there was a call at %v", p.lastCall)
+	}
+	if sizes := probe.Sizes(p.engine); len(sizes) > 0 {
+		s.breaks(nil, "memory is freed", "the Engine still holds %v", sizes)
+	}
+	// The ledger misses calls if the Observer beside it hangs.
+	isSkipped := func(st push.HookStatus) bool {
+		return strings.HasPrefix(st.Hook, "Observer") && st.Skipped > 0
+	}
+	if len(p.owed) > 0 && !slices.ContainsFunc(p.engine.Hooks(), isSkipped) {
+		s.breaks(nil, "no notification disappears without a reason", "%v", p.owed)
+	}
+}
+
+// decided stands for the stanzas of an event that must notify a registration.
+type decided struct {
+	account string
+	key     push.Key
+	event   uint64
+}
+
+// ledger returns an Observer that keeps p.owed: the notifications that were
+// decided, and neither accepted nor dropped with a reason.
+func (p *process) ledger(quick bool) *push.Observer {
+	o := &push.Observer{Quick: quick}
+	settle := func(account string, key push.Key, events []uint64) {
+		p.lock()
+		defer p.unlock()
+		for _, event := range events {
+			delete(p.owed, decided{account, key, event})
+		}
+	}
+	o.Affected = func(account string, _ time.Time, e *push.Effects) {
+		for _, drop := range e.Drops {
+			if drop.Reason != push.ReasonNone {
+				settle(account, drop.Key, drop.Events)
+			}
+		}
+	}
+	o.Decided = func(event uint64, at time.Time, _ push.Event, d *push.Decision, _ time.Duration) {
+		p.lock()
+		for _, v := range d.Verdicts {
+			if v.Notify {
+				p.owed[decided{d.Account, v.Key, event}] = true
+			}
+		}
+		p.unlock()
+		o.Affected(d.Account, at, &d.Effects)
+	}
+	o.Replied = func(_ time.Time, n *push.Notification, r push.Reply, _ push.Result,
+		_ time.Duration) {
+		if r.OK() {
+			settle(n.Account, n.Key, n.Events)
+		}
+	}
+	return o
+}
+
+// An ending is the end of a process.
+type ending struct {
+	span
+	killed bool
+	err    error // of Close
+}
+
+// checkClose checks the result of Close.
+func (s *server) checkClose(e *ending, limit time.Duration) {
+	if e.to-e.from > limit+100*time.Millisecond {
+		s.breaks(nil, "Close returns in time", "it took %v of %v", e.to-e.from, limit)
+	}
+	if e.err == nil {
+		return
+	}
+	s.checkPrivate(e.err.Error())
+	if !s.process.troubled && (s.keeper || errors.Is(e.err, push.ErrMisuse)) {
+		s.breaks(nil, "Close fails only for a reason", "%v", e.err)
+	}
+}
+
+// report calls Message or Offline, and checks how long the server has waited.
+func (u *user) report(call func()) {
+	began := u.now()
+	call()
+	if took := u.now() - began; took > 100*time.Millisecond {
+		u.breaks(u, "the server is slowed down by at most 0.1 s", "it waited %v at %v", took, began)
+	}
+}
+
+// secret is the text of all messages, and the secret of all registrations.
+const secret = "wherefore"
+
+// checkPrivate checks a text for the log, for an error or for a push service.
+func (s *server) checkPrivate(text string) {
+	if strings.Contains(text, secret) || strings.Contains(text, "romeo@") {
+		s.breaks(nil, "messages stay private", "%s", text)
+	}
+}
