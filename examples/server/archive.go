@@ -190,14 +190,6 @@ func bareJIDs(list *element.Element) ([]string, error) {
 	return bares, nil
 }
 
-// archived is a message that was read from the archive.
-type archived struct {
-	n  int64
-	id string
-	at time.Time
-	el *element.Element
-}
-
 // query answers a query of the archive with a page of messages.
 func (x *session) query(iq *element.Element) *element.Element {
 	q := iq.First()
@@ -294,7 +286,7 @@ var (
 
 // A page is the result of a query.
 type page struct {
-	items    []archived
+	items    []*message
 	complete bool             // whether no further messages match
 	summary  *element.Element // the element <set/> of XEP-0059
 }
@@ -358,29 +350,16 @@ func (a *account) readPage(f filter, size int, fromEnd bool) (*page, error) {
 	if fromEnd {
 		order = "n DESC"
 	}
-	query := "SELECT n, id, at, xml FROM message WHERE " + f.where + " ORDER BY " + order
 	p := &page{}
 	bytes := 0
-	err := a.srv.db.Read(func(scan func(...any) error) error {
-		var m archived
-		var at int64
-		var xml []byte
-		if err := scan(&m.n, &m.id, &at, &xml); err != nil {
-			return err
-		}
-		bytes += len(xml)
+	err := a.srv.readMessages(func(_ *account, m *message) error {
+		bytes += len(m.xml)
 		if len(p.items) == size || len(p.items) > 0 && bytes > maxPageBytes {
 			return errPageFull
 		}
-		el, err := element.Parse(xml)
-		if err != nil {
-			return err
-		}
-		m.el = el
-		m.at = time.UnixMilli(at)
 		p.items = append(p.items, m)
 		return nil
-	}, query+" LIMIT ?", append(f.args, size+1)...)
+	}, f.where+" ORDER BY "+order+" LIMIT ?", append(f.args, size+1)...)
 	if err != nil && err != errPageFull {
 		return nil, err
 	}
@@ -392,7 +371,7 @@ func (a *account) readPage(f filter, size int, fromEnd bool) (*page, error) {
 }
 
 // summarize says where items stand among all messages that match f.
-func (a *account) summarize(f filter, items []archived) (*element.Element, error) {
+func (a *account) summarize(f filter, items []*message) (*element.Element, error) {
 	all, err := a.aggregate("count(*)", f)
 	if err != nil {
 		return nil, err
@@ -557,23 +536,16 @@ func (s *Server) restoreQuotas() (waiting map[int64]*side, err error) {
 	s.quotas.mu.Lock()
 	defer s.quotas.mu.Unlock()
 	waiting = make(map[int64]*side)
-	err = s.db.Read(func(scan func(...any) error) error {
-		var r row
-		var owner, peer string
-		var sent, waits bool
-		if err := scan(&r.n, &r.size, &owner, &peer, &sent, &waits); err != nil {
-			return err
-		}
-		a := s.owner(owner)
-		if a == nil {
-			return nil
-		}
+	var r row
+	var peer string
+	var sent, waits bool
+	err = s.readOwned([]any{&r.n, &r.size, &peer, &sent, &waits}, func(a *account) error {
 		_, d := a.countArchived(peer, sent, r)
 		if waits {
 			waiting[r.n] = d
 		}
 		return nil
-	}, `SELECT n, length(xml), account, peer, instr(`+startTag+`, ' from=''' || account || '/') > 0,
+	}, `SELECT account, n, length(xml), peer, instr(`+startTag+`, ' from=''' || account || '/') > 0,
 		offline OR n IN (SELECT message FROM queue) FROM message WHERE archived ORDER BY n`)
 	return waiting, err
 }

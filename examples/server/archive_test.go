@@ -172,8 +172,7 @@ func TestPreferences(t *testing.T) {
 func (w *world) rows(where string, args ...any) (n int) {
 	w.t.Helper()
 	w.ok(w.srv.db.Settle())
-	w.ok(w.srv.db.Read(func(scan func(...any) error) error { return scan(&n) },
-		"SELECT count(*) FROM message WHERE "+where, args...))
+	w.ok(w.srv.db.ReadValue(&n, "SELECT count(*) FROM message WHERE "+where, args...))
 	return n
 }
 

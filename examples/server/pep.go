@@ -167,13 +167,12 @@ UPDATE pep_node SET silent = 1 WHERE access = 'whitelist' AND max > 1;
 `
 
 func (s *Server) restorePEP() error {
-	err := s.db.Read(func(scan func(...any) error) error {
-		n := &pepNode{}
-		var owner, name string
-		var subscribers []byte
-		if err := scan(&owner, &name, &n.access, &n.max, &n.silent, &subscribers); err != nil {
-			return err
-		}
+	var name, id string
+	var config nodeConfig
+	var subscribers, xml []byte
+	columns := []any{&name, &config.access, &config.max, &config.silent, &subscribers}
+	err := s.readOwned(columns, func(a *account) error {
+		n := &pepNode{nodeConfig: config}
 		switch n.access {
 		case "open", "presence", "whitelist":
 		case "":
@@ -181,33 +180,24 @@ func (s *Server) restorePEP() error {
 		default: // earlier versions accepted any access model
 			n.access = "whitelist"
 		}
-		if a := s.owner(owner); a != nil {
-			a.pep[name] = n
-		}
+		a.pep[name] = n
 		return json.Unmarshal(subscribers, &n.subscribers)
 	}, "SELECT account, node, access, max, silent, subscribers FROM pep_node")
 	if err != nil {
 		return err
 	}
-	return s.db.Read(func(scan func(...any) error) error {
-		var i pepItem
-		var owner, name string
-		var xml []byte
-		err := scan(&owner, &name, &i.id, &xml)
-		if err != nil {
-			return err
-		}
-		a := s.owner(owner)
-		if a == nil || a.pep[name] == nil {
+	return s.readOwned([]any{&name, &id, &xml}, func(a *account) error {
+		n := a.pep[name]
+		if n == nil {
 			return nil
 		}
-		if i.el, err = element.Parse(xml); err != nil {
-			return fmt.Errorf("item %s at %s of %s: %w", i.id, name, owner, err)
+		el, err := element.Parse(xml)
+		if err != nil {
+			return fmt.Errorf("item %s at %s of %s: %w", id, name, a.jid, err)
 		}
-		i.size = i.el.Size()
-		a.pep[name].items = append(a.pep[name].items, i)
+		n.items = append(n.items, pepItem{id: id, el: el, size: el.Size()})
 		if name == nsBookmarks {
-			a.updateChatInfo(i.id)
+			a.updateChatInfo(id)
 		}
 		return nil
 	}, "SELECT account, node, id, xml FROM pep_item ORDER BY n")

@@ -174,12 +174,9 @@ const maxStored = 8 * maxStanza
 // thousands of elements. It keeps its text and its ID.
 func (s *Server) shrinkMessages() error {
 	for table, key := range map[string]string{"message": "n", "queue": "session || seq"} {
-		err := s.db.Read(func(scan func(...any) error) error {
-			var id any
-			var xml []byte
-			if err := scan(&id, &xml); err != nil {
-				return err
-			}
+		var id any
+		var xml []byte
+		err := s.db.Read([]any{&id, &xml}, func() error {
 			el, err := element.Parse(xml)
 			if err != nil {
 				return fmt.Errorf("%s %v: %w", table, id, err)
@@ -209,36 +206,52 @@ func (s *Server) owner(bare string) *account {
 	return s.accountNamed(local)
 }
 
+// readOwned is like keep.Keep.Read, for a query that has the column account
+// before the given ones. It skips the rows of accounts that no longer exist.
+func (s *Server) readOwned(
+	columns []any, row func(*account) error, query string, args ...any,
+) error {
+	var owner string
+	return s.db.Read(append([]any{&owner}, columns...), func() error {
+		if a := s.owner(owner); a != nil {
+			return row(a)
+		}
+		return nil
+	}, query, args...)
+}
+
+// readMessages calls f for each stored message that an SQL condition selects.
+func (s *Server) readMessages(f func(*account, *message) error, where string, args ...any) error {
+	const query = "SELECT account, n, id, at, xml, archived, offline, taken FROM message WHERE "
+	var m message
+	var at int64
+	columns := []any{&m.n, &m.id, &at, &m.xml, &m.archived, &m.offline, &m.acked}
+	return s.readOwned(columns, func(a *account) (err error) {
+		m.at = time.UnixMilli(at)
+		if m.el, err = element.Parse(m.xml); err != nil {
+			return fmt.Errorf("message %s of %s: %w", m.id, a.jid, err)
+		}
+		return f(a, new(m))
+	}, query+where, args...)
+}
+
 func (s *Server) restoreContacts() error {
-	return s.db.Read(func(scan func(...any) error) error {
-		var owner, bare, text string
-		if err := scan(&owner, &bare, &text); err != nil {
-			return err
+	var bare string
+	var text []byte
+	return s.readOwned([]any{&bare, &text}, func(a *account) error {
+		if err := json.Unmarshal(text, a.contact(bare)); err != nil {
+			return fmt.Errorf("contact %s of %s: %w", bare, a.jid, err)
 		}
-		a := s.owner(owner)
-		if a == nil {
-			return nil
-		}
-		c := &contact{}
-		if err := json.Unmarshal([]byte(text), c); err != nil {
-			return fmt.Errorf("contact %s of %s: %w", bare, owner, err)
-		}
-		a.roster[bare] = c
 		a.updateChatInfo(bare)
 		return nil
 	}, "SELECT account, jid, json FROM contact")
 }
 
 func (s *Server) restorePreferences() error {
-	return s.db.Read(func(scan func(...any) error) error {
-		var owner, text string
-		if err := scan(&owner, &text); err != nil {
-			return err
-		}
-		if a := s.owner(owner); a != nil {
-			if err := json.Unmarshal([]byte(text), &a.prefs); err != nil {
-				return fmt.Errorf("preferences of %s: %w", owner, err)
-			}
+	var text []byte
+	return s.readOwned([]any{&text}, func(a *account) error {
+		if err := json.Unmarshal(text, &a.prefs); err != nil {
+			return fmt.Errorf("preferences of %s: %w", a.jid, err)
 		}
 		return nil
 	}, "SELECT account, json FROM preference")
@@ -257,27 +270,12 @@ func (s *Server) countMessages() error {
 // restoreMessages reads the offline messages. Archived messages are only read
 // from the database when a client queries them.
 func (s *Server) restoreMessages(sides map[int64]*side) error {
-	return s.db.Read(func(scan func(...any) error) error {
-		m := &message{offline: true}
-		var owner string
-		var at int64
-		err := scan(&m.n, &owner, &m.id, &at, &m.xml, &m.archived, &m.acked)
-		if err != nil {
-			return err
-		}
-		a := s.owner(owner)
-		if a == nil {
-			return nil
-		}
-		m.at = time.UnixMilli(at)
-		if m.el, err = element.Parse(m.xml); err != nil {
-			return fmt.Errorf("message %s of %s: %w", m.id, owner, err)
-		}
+	return s.readMessages(func(a *account, m *message) error {
 		m.side = sides[m.n]
 		a.addOffline(m)
 		m.compact()
 		return nil
-	}, "SELECT n, account, id, at, xml, archived, taken FROM message WHERE offline ORDER BY n")
+	}, "offline ORDER BY n")
 }
 
 // restoreSessions reads the sessions. A session that can still be resumed is
@@ -289,9 +287,18 @@ func (s *Server) restoreSessions(sides map[int64]*side) error {
 	if err != nil {
 		return err
 	}
-	messages := make(map[int64]*message)
+	queued := make(map[int64]*message)
+	err = s.readMessages(func(_ *account, m *message) error {
+		m.side = sides[m.n]
+		m.xml = nil
+		queued[m.n] = m
+		return nil
+	}, "n IN (SELECT message FROM queue)")
+	if err != nil {
+		return err
+	}
 	for _, x := range all {
-		if err := x.restoreQueue(messages, sides); err != nil {
+		if err := x.restoreQueue(queued); err != nil {
 			return err
 		}
 		x.acct.mu.Lock()
@@ -344,21 +351,20 @@ func (s *Server) readSessions() ([]storedSession, error) {
 			presence, carbons, interested, archivist, until, push
 		FROM session ORDER BY n`
 	var all []storedSession
-	err := s.db.Read(func(scan func(...any) error) error {
-		x := storedSession{session: &session{sm: &smState{restored: true}}}
-		var owner, resource string
-		var presence []byte
-		err := scan(&owner, &x.id, &resource, &x.client, &x.sm.resumeID, &x.sm.handled, &x.sm.acked,
-			&presence, &x.carbons, &x.interested, &x.usesArchive, &x.until, &x.state)
-		if err != nil {
-			return err
+	var id, resource, client string
+	var presence, state []byte
+	var carbons, interested, usesArchive bool
+	var until int64
+	sm := smState{restored: true}
+	columns := []any{&id, &resource, &client, &sm.resumeID, &sm.handled, &sm.acked,
+		&presence, &carbons, &interested, &usesArchive, &until, &state}
+	err := s.readOwned(columns, func(a *account) (err error) {
+		x := &session{
+			acct: a, id: id, client: client, sm: new(sm),
+			carbons: carbons, interested: interested, usesArchive: usesArchive,
 		}
-		x.acct = s.owner(owner)
-		if x.acct == nil {
-			return nil
-		}
-		if x.jid, err = s.addresses.parse(owner + "/" + resource); err != nil {
-			return fmt.Errorf("session %s of %s: %w", resource, owner, err)
+		if x.jid, err = s.addresses.parse(a.jid + "/" + resource); err != nil {
+			return fmt.Errorf("session %s of %s: %w", resource, a.jid, err)
 		}
 		if presence != nil {
 			if x.presence, err = element.Parse(presence); err != nil {
@@ -366,7 +372,7 @@ func (s *Server) readSessions() ([]storedSession, error) {
 			}
 			x.priority = priority(x.presence)
 		}
-		all = append(all, x)
+		all = append(all, storedSession{x, until, state})
 		return nil
 	}, query)
 	return all, err
@@ -399,69 +405,30 @@ func (s *Server) saveStop(at time.Time) { s.db.Do("UPDATE stopped SET at = ?", a
 // repeatEvents reports the messages that were archived or stored offline in the
 // recentPeriod, and after the last orderly stop.
 func (s *Server) repeatEvents() error {
-	const query = `
-		SELECT account, id, at, xml, archived, offline FROM message
-		WHERE at >= (SELECT max(at) FROM message) - ? AND at > (SELECT at FROM stopped)
-			AND (archived OR offline)
-		ORDER BY n`
-	return s.db.Read(func(scan func(...any) error) error {
-		m := &message{}
-		var owner string
-		var at int64
-		var xml []byte
-		err := scan(&owner, &m.id, &at, &xml, &m.archived, &m.offline)
-		if err != nil {
-			return err
-		}
-		a := s.owner(owner)
-		if a == nil {
-			return nil
-		}
-		if m.el, err = element.Parse(xml); err != nil {
-			return fmt.Errorf("message %s of %s: %w", m.id, owner, err)
-		}
+	const recent = `at >= (SELECT max(at) FROM message) - ? AND at > (SELECT at FROM stopped)
+		AND (archived OR offline) ORDER BY n`
+	return s.readMessages(func(a *account, m *message) error {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if m.archived {
 			a.reportMessage(m)
 		}
 		if m.offline {
-			s.push.Offline(a.jid, a.pushElement(xml))
+			s.push.Offline(a.jid, a.pushElement(m.xml))
 		}
 		return nil
-	}, query, recentPeriod.Milliseconds())
+	}, recent, recentPeriod.Milliseconds())
 }
 
 // restoreQueue reads the unacknowledged stanzas of a session. Several sessions
-// can have copies of the same message.
-func (x *session) restoreQueue(messages map[int64]*message, sides map[int64]*side) error {
-	const query = `
-		SELECT q.seq, q.id, q.message, q.xml, m.xml, coalesce(m.at, 0),
-			coalesce(m.archived, 0), coalesce(m.offline, 0), coalesce(m.taken, 0)
-		FROM queue q LEFT JOIN message m ON m.n = q.message
-		WHERE q.session = ? ORDER BY q.seq`
-	return x.acct.srv.db.Read(func(scan func(...any) error) error {
-		var seq, n int64
-		var o outgoing
-		var archived, offline, taken bool
-		var at int64
-		var copied, original []byte
-		err := scan(&seq, &o.id, &n, &copied, &original, &at, &archived, &offline, &taken)
-		if err != nil {
-			return err
-		}
-		if original != nil {
-			o.msg = messages[n]
-			if o.msg == nil {
-				o.msg = &message{
-					n: n, id: o.id, at: time.UnixMilli(at), archived: archived, offline: offline,
-					acked: taken, side: sides[n],
-				}
-				if o.msg.el, err = element.Parse(original); err != nil {
-					return err
-				}
-				messages[n] = o.msg
-			}
+// can have copies of the same message, so they share messages.
+func (x *session) restoreQueue(messages map[int64]*message) error {
+	var seq, n int64
+	var id string
+	var copied []byte
+	return x.acct.srv.db.Read([]any{&seq, &id, &n, &copied}, func() (err error) {
+		o := outgoing{seq: seq, id: id, msg: messages[n]}
+		if o.msg != nil {
 			o.msg.unackedCopies++
 			o.el = o.msg.el
 		}
@@ -473,13 +440,12 @@ func (x *session) restoreQueue(messages map[int64]*message, sides map[int64]*sid
 		if o.el == nil {
 			return nil
 		}
-		o.seq = seq
 		x.sm.nextSeq = seq + 1
 		x.count(&o)
 		x.sm.queue = append(x.sm.queue, o)
 		x.sm.restoredCount = len(x.sm.queue)
 		return nil
-	}, query, x.id)
+	}, "SELECT seq, id, message, xml FROM queue WHERE session = ? ORDER BY seq", x.id)
 }
 
 // The accounts come from flags, so the server has to find out when one has
@@ -535,13 +501,10 @@ func (a *account) hash(salt string) []byte {
 // password. It also records which accounts are missing now.
 func (s *Server) findEndedAccounts() ([]string, error) {
 	var ended []string
-	err := s.db.Read(func(scan func(...any) error) error {
-		var bare, salt string
-		var old []byte
-		var missing bool
-		if err := scan(&bare, &salt, &old, &missing); err != nil {
-			return err
-		}
+	var bare, salt string
+	var old []byte
+	var missing bool
+	err := s.db.Read([]any{&bare, &salt, &old, &missing}, func() error {
 		a := s.owner(bare)
 		switch {
 		case a == nil:
@@ -582,7 +545,7 @@ func (s *Server) copyDatabase() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return path, s.db.Read(nil, "VACUUM INTO ?", path)
+	return path, s.db.ReadValue(nil, "VACUUM INTO ?", path)
 }
 
 // endAccount removes an account's push registrations and its other data.
@@ -598,12 +561,9 @@ func (s *Server) endAccount(bare string) error {
 // deleteData deletes an account's rows from each table that has the column
 // "account". It also ends the trust that other accounts had in the account.
 func (s *Server) deleteData(bare string) error {
-	err := s.db.Read(func(scan func(...any) error) error {
-		var owner, text string
+	var owner, text string
+	err := s.db.Read([]any{&owner, &text}, func() error {
 		var c contact
-		if err := scan(&owner, &text); err != nil {
-			return err
-		}
 		if err := json.Unmarshal([]byte(text), &c); err != nil {
 			return err
 		}
@@ -616,11 +576,8 @@ func (s *Server) deleteData(bare string) error {
 	}
 	defer s.db.Whole()()
 	s.db.Do("DELETE FROM queue WHERE session IN (SELECT id FROM session WHERE account = ?)", bare)
-	return s.db.Read(func(scan func(...any) error) error {
-		var table string
-		if err := scan(&table); err != nil {
-			return err
-		}
+	var table string
+	return s.db.Read([]any{&table}, func() error {
 		s.db.Do("DELETE FROM "+table+" WHERE account = ?", bare)
 		return nil
 	}, `SELECT t.name FROM sqlite_schema t, pragma_table_info(t.name) c

@@ -157,9 +157,7 @@ func TestComponentMessageIsAtomic(t *testing.T) {
 			w.ok(w.svc.Send(element.New("", "message", "type", "chat", "from", pushDomain, "to",
 				"juliet@localhost").Add(element.New("", "body").Add("x"))))
 			for archived, queued, looked := 0, 0, 0; archived <= i; looked++ {
-				w.ok(w.srv.db.Read(func(scan func(...any) error) error {
-					return scan(&archived, &queued)
-				},
+				w.ok(w.srv.db.Read([]any{&archived, &queued}, func() error { return nil },
 					"SELECT (SELECT count(*) FROM message), (SELECT count(*) FROM queue WHERE message)"))
 				if archived != queued {
 					t.Fatalf("%d messages are archived, but %d are queued", archived, queued)

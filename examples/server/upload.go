@@ -189,7 +189,7 @@ func (s *Server) putFile(w http.ResponseWriter, r *http.Request) {
 func (s *Server) getFile(w http.ResponseWriter, r *http.Request) {
 	var data []byte
 	var stored bool // data is nil for an empty file too
-	err := s.db.Read(func(scan func(...any) error) error { return scan(&data, &stored) },
+	err := s.db.Read([]any{&data, &stored}, func() error { return nil },
 		"SELECT data, data IS NOT NULL FROM upload WHERE id = ?", r.PathValue("key"))
 	if err != nil || !stored {
 		http.NotFound(w, r)

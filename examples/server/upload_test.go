@@ -207,7 +207,7 @@ func TestUploadQuota(t *testing.T) {
 	u.expect(200, "GET", others, "")
 	u.upload(juliet, "a", strings.Repeat("x", maxFile))
 	var files, slots int
-	u.ok(u.srv.db.Read(func(scan func(...any) error) error { return scan(&files, &slots) },
+	u.ok(u.srv.db.Read([]any{&files, &slots}, func() error { return nil },
 		"SELECT count(data), count(*) - count(data) FROM upload WHERE account = 'juliet@localhost'"))
 	if files != (maxFileBytes-maxFile)/minFileBytes+1 || slots > maxFileBytes/maxFile {
 		t.Errorf("the account has %d files and %d slots", files, slots)

@@ -428,10 +428,10 @@ func (k *Keep) exec(ctx context.Context, query string, args ...any) (err error) 
 	return err
 }
 
-// Read executes a query and calls row for each row of the result. row must call
-// scan, which works like sql.Rows.Scan. Read only returns committed data. To
+// Read executes a query. It stores each row of the result in columns, as
+// sql.Rows.Scan does, and then calls row. Read only returns committed data. To
 // read the latest writes, call Settle first.
-func (k *Keep) Read(row func(scan func(...any) error) error, query string, args ...any) error {
+func (k *Keep) Read(columns []any, row func() error, query string, args ...any) error {
 	var rows *sql.Rows
 	var err error
 	if k.Durable {
@@ -446,7 +446,10 @@ func (k *Keep) Read(row func(scan func(...any) error) error, query string, args 
 	}
 	defer rows.Close()
 	for rows.Next() {
-		if err := row(rows.Scan); err != nil {
+		if err := rows.Scan(columns...); err != nil {
+			return err
+		}
+		if err := row(); err != nil {
 			return err
 		}
 	}
@@ -456,7 +459,7 @@ func (k *Keep) Read(row func(scan func(...any) error) error, query string, args 
 // ReadValue is like Read, for a query with one column. It stores the value in
 // *dest, which stays as it is if there is no row.
 func (k *Keep) ReadValue(dest any, query string, args ...any) error {
-	return k.Read(func(scan func(...any) error) error { return scan(dest) }, query, args...)
+	return k.Read([]any{dest}, func() error { return nil }, query, args...)
 }
 
 // Close commits the queued writes and closes the database.

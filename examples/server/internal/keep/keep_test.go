@@ -23,9 +23,7 @@ func open(t *testing.T, dir string) *Keep {
 
 func count(t *testing.T, k *Keep, where string) (n int) {
 	t.Helper()
-	if err := k.Read(func(scan func(...any) error) error {
-		return scan(&n)
-	}, "SELECT count(*) FROM pair WHERE "+where); err != nil {
+	if err := k.ReadValue(&n, "SELECT count(*) FROM pair WHERE "+where); err != nil {
 		t.Fatal(err)
 	}
 	return n
