@@ -41,6 +41,8 @@ type account struct {
 	turn chan struct{}
 	// transfers contains a value for each HTTP request for one of its files.
 	transfers chan struct{}
+	// chats contains a push.ChatInfo for each bare JID; see bookmarks.go.
+	chats sync.Map
 
 	mu       sync.Mutex
 	sessions []*session          // oldest first
@@ -53,7 +55,6 @@ type account struct {
 	replacedQueue []outgoing
 	// offline contains the messages in offline storage, oldest first.
 	offline []*message
-	book    chatBook // has its own mutex
 }
 
 func newAccount(s *Server, j jid.JID, password string) *account {
@@ -68,11 +69,9 @@ func newAccount(s *Server, j jid.JID, password string) *account {
 	}
 }
 
-// account returns the account of a JID on this server, or nil.
-func (s *Server) account(j address) *account { return s.owner(j.bare) }
-
-func (s *Server) accountNamed(localpart string) *account {
-	a, _ := s.accounts.Load(localpart)
+// owner returns the account with a bare JID, or nil if there is none.
+func (s *Server) owner(bare string) *account {
+	a, _ := s.accounts.Load(bare)
 	acct, _ := a.(*account)
 	return acct
 }
@@ -83,13 +82,9 @@ func (s *Server) allAccounts() iter.Seq[*account] {
 	}
 }
 
-// sessions returns the full JIDs of an account's sessions, including hibernated
-// ones.
-func (s *Server) sessions(localpart string) []string {
-	a := s.accountNamed(localpart)
-	if a == nil {
-		return nil
-	}
+// sessionJIDs returns the full JIDs of the account's sessions, including
+// hibernated ones.
+func (a *account) sessionJIDs() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	var jids []string
@@ -262,13 +257,7 @@ func (x *session) end(condition string) []*element.Element {
 		return nil
 	}
 	a := x.acct
-	x.ended = true
-	a.sessions = slices.DeleteFunc(a.sessions, func(o *session) bool { return o == x })
-	x.stopResumeTimer()
-	x.uncount(x.heldBack...)
-	if x.sm != nil {
-		x.uncount(x.sm.queue...)
-	}
+	x.remove()
 	if x.stream != nil {
 		x.stream.close(condition)
 		x.stream = nil
@@ -278,7 +267,6 @@ func (x *session) end(condition string) []*element.Element {
 	// they can notify the session's device.
 	x.push.Close()
 	if x.sm != nil {
-		x.sm.stopAckTimer()
 		for _, o := range x.sm.queue {
 			out = append(out, a.redeliver(o)...)
 		}
@@ -287,6 +275,18 @@ func (x *session) end(condition string) []*element.Element {
 	}
 	x.heldBack = nil
 	return out
+}
+
+// remove takes the session out of its account and of the account's backlog.
+func (x *session) remove() {
+	x.ended = true
+	x.acct.sessions = slices.DeleteFunc(x.acct.sessions, func(o *session) bool { return o == x })
+	x.stopResumeTimer()
+	x.uncount(x.heldBack...)
+	if x.sm != nil {
+		x.uncount(x.sm.queue...)
+		x.sm.stopAckTimer()
+	}
 }
 
 // redeliver handles a stanza in the queue of a session that has ended (RFC 6121

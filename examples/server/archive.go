@@ -13,6 +13,7 @@ import (
 
 	"mellium.im/xmpp/jid"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 )
 
@@ -313,10 +314,7 @@ func (a *account) page(f filter, rsm *element.Element) (*page, error) {
 		return nil, err
 	}
 	p.summary, err = a.summarize(f, p.items)
-	if err != nil {
-		return nil, err
-	}
-	return p, nil
+	return p, err
 }
 
 // bound adds a condition to f, whose argument is the number of the message with
@@ -445,7 +443,7 @@ type row struct {
 // author. sent is set if the account has written it. s.quotas.mu must be held.
 func (a *account) countArchived(peer string, sent bool, r row) (*author, *side) {
 	name := peer
-	switch domain := domainOf(peer); {
+	switch domain := addr.Domain(peer); {
 	case sent:
 		name = a.jid
 	case domain != a.srv.domain:

@@ -1,10 +1,10 @@
 package main
 
 import (
-	"strings"
 	"sync"
 	"sync/atomic"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 )
 
@@ -45,9 +45,8 @@ type claim struct {
 // claim returns the claim for a stanza whose sender the server has checked.
 func (s *Server) claim(from string, st *element.Element) claim {
 	const bookkeeping = 256
-	c := claim{size: st.Size() + bookkeeping}
-	c.sender, _, _ = strings.Cut(from, "/")
-	if domain := domainOf(c.sender); domain == s.domain {
+	c := claim{sender: addr.Bare(from), size: st.Size() + bookkeeping}
+	if domain := addr.Domain(c.sender); domain == s.domain {
 		c.acct = s.owner(c.sender)
 	} else if domain != "" {
 		c.domain = "@" + domain

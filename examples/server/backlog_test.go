@@ -252,7 +252,7 @@ func TestAccountLimits(t *testing.T) {
 			}
 		}
 		settle()
-		if n := len(w.srv.sessions("nurse")); n > maxSessions {
+		if n := len(w.srv.accountNamed("nurse").sessionJIDs()); n > maxSessions {
 			t.Errorf("%d sessions, want at most maxSessions", n)
 		}
 

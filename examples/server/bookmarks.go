@@ -5,7 +5,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"sync"
 
 	"mellium.im/xmpp/jid"
 
@@ -25,15 +24,9 @@ import (
 // The Engine calls Chat once for each chat, and again after a ChatChanged
 // event. In a cluster it does not call Chat, so the server adds the information
 // to each stanza (withChatInfo). The account can be locked then, so the
-// information is in a chatBook, which has its own mutex.
+// information is in account.chats, which needs no lock.
 
 const nsBookmarks = "urn:xmpp:bookmarks:1"
-
-// chatBook contains what the account knows about its chats, by bare JID.
-type chatBook struct {
-	mu    sync.RWMutex
-	chats map[string]push.ChatInfo
-}
 
 // Chat implements push.Chats.
 func (p *pushHost) Chat(_ context.Context, account, chat string) (push.ChatInfo, error) {
@@ -45,18 +38,15 @@ func (p *pushHost) Chat(_ context.Context, account, chat string) (push.ChatInfo,
 }
 
 func (a *account) chatInfo(chat string) push.ChatInfo {
-	a.book.mu.RLock()
-	defer a.book.mu.RUnlock()
-	info := a.book.chats[chat]
-	if info.Contact == push.FactUnknown {
-		info.Contact = push.FactNo
+	if info, ok := a.chats.Load(chat); ok {
+		return info.(push.ChatInfo)
 	}
-	return info
+	return push.ChatInfo{Contact: push.FactNo}
 }
 
-// updateChatInfo updates the information about a chat in the chatBook.
+// updateChatInfo updates the information about a chat in a.chats.
 func (a *account) updateChatInfo(chat string) {
-	var info push.ChatInfo
+	info := push.ChatInfo{Contact: push.FactNo}
 	c := a.roster[chat]
 	if c != nil {
 		info.Contact = push.FactOf(c.To || c.Wrote)
@@ -71,16 +61,11 @@ func (a *account) updateChatInfo(chat string) {
 		}
 		info.Settings = a.chatSettings(room)
 	}
-	a.book.mu.Lock()
-	defer a.book.mu.Unlock()
 	if c == nil && room == nil {
-		delete(a.book.chats, chat)
+		a.chats.Delete(chat)
 		return
 	}
-	if a.book.chats == nil {
-		a.book.chats = make(map[string]push.ChatInfo)
-	}
-	a.book.chats[chat] = info
+	a.chats.Store(chat, info)
 }
 
 // chatChanged is called when a contact or bookmark has changed. The account

@@ -346,7 +346,7 @@ func TestClients(t *testing.T) {
 			}
 			gone := func() {
 				t.Helper()
-				for len(s.sessions("juliet")) > 0 {
+				for len(s.accountNamed("juliet").sessionJIDs()) > 0 {
 					if ctx.Err() != nil {
 						t.Fatal("the client's session did not end")
 					}
@@ -565,7 +565,7 @@ func TestGoXMPP(t *testing.T) {
 	}
 	enable("e1")
 	phone.leave(t)
-	for len(srv.sessions("juliet")) > 0 {
+	for len(srv.accountNamed("juliet").sessionJIDs()) > 0 {
 		time.Sleep(time.Millisecond)
 	}
 	romeo := goxConnect(t, c2s, "romeo")
@@ -720,7 +720,7 @@ func TestMellium(t *testing.T) {
 	juliet.Conn().Close()
 	// Without stream management, a message is lost if it is sent before the
 	// server notices the end.
-	for len(srv.sessions("juliet")) > 0 {
+	for len(srv.accountNamed("juliet").sessionJIDs()) > 0 {
 		time.Sleep(time.Millisecond)
 	}
 	romeo.chat(ctx, "juliet@localhost", "are you there?")

@@ -12,11 +12,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"mellium.im/xmpp/jid"
-
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 )
 
@@ -178,21 +177,13 @@ func (c *clustered) close() {
 func (c *clustered) announce() {
 	p := nodeInfo{Node: c.name, Components: c.srv.componentNames()}
 	for a := range c.srv.allAccounts() {
-		a.mu.Lock()
-		for _, x := range a.sessions {
-			p.Sessions = append(p.Sessions, x.jid.String())
-		}
-		a.mu.Unlock()
+		p.Sessions = append(p.Sessions, a.sessionJIDs()...)
 	}
-	c.publish("server.presence", p)
+	c.publish("server.presence", toJSON(p))
 }
 
-func (c *clustered) publish(subject string, v any) {
-	data, err := json.Marshal(v)
-	if err == nil {
-		err = c.nats.Conn().Publish(subject, data)
-	}
-	if err != nil {
+func (c *clustered) publish(subject, data string) {
+	if err := c.nats.Conn().Publish(subject, []byte(data)); err != nil {
 		c.srv.log.Warn("the other nodes were not informed", "what", subject, "err", err)
 	}
 }
@@ -249,7 +240,7 @@ func (c *clustered) forward(st *element.Element, match func(*nodeInfo) bool) boo
 
 // sendTo sends a stanza to a node, which routes it.
 func (c *clustered) sendTo(node string, st *element.Element) {
-	c.publish("server.node."+node, nodeMessage{From: c.name, XML: st.AppendAlone(nil)})
+	c.publish("server.node."+node, toJSON(nodeMessage{From: c.name, XML: st.AppendAlone(nil)}))
 }
 
 func (c *clustered) toSession(st *element.Element, full string) bool {
@@ -307,7 +298,7 @@ func (c *clustered) shareMessage(a *account, m *message, sent bool) {
 	if c == nil {
 		return
 	}
-	c.publish("server.message", nodeMessage{
+	c.publish("server.message", toJSON(nodeMessage{
 		From:    c.name,
 		XML:     m.el.AppendAlone(nil),
 		Account: a.jid,
@@ -315,7 +306,7 @@ func (c *clustered) shareMessage(a *account, m *message, sent bool) {
 		At:      m.at.UnixMilli(),
 		Stored:  m.archived,
 		Sent:    sent,
-	})
+	}))
 }
 
 // receiveMessage handles a message from another node. That node has already
@@ -342,10 +333,7 @@ func (c *clustered) receiveMessage(msg *nats.Msg) {
 		a.carbons(m, "sent", func(*session) bool { return true })
 		return
 	}
-	var direct *session
-	if _, resource, ok := strings.Cut(st.Get("to"), "/"); ok {
-		direct = a.session(resource)
-	}
+	direct := a.session(addr.Resource(st.Get("to")))
 	if len(a.sessions) > 0 && !a.admits(st, direct) {
 		if refusal := tooMuch(st); refusal != nil {
 			c.sendTo(b.From, refusal)
@@ -387,16 +375,13 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 	if c == nil || previd == "" {
 		return false
 	}
-	data, err := json.Marshal(resumeRequest{c.name, a.jid, previd})
-	if err != nil {
-		return false
-	}
-	msg, err := c.nats.Conn().Request("server.resume", data, 2*time.Second)
+	request := toJSON(resumeRequest{c.name, a.jid, previd})
+	msg, err := c.nats.Conn().Request("server.resume", []byte(request), 2*time.Second)
 	var mv movedSession
 	if err != nil || json.Unmarshal(msg.Data, &mv) != nil {
 		return false
 	}
-	full, err := jid.MustParse(a.jid).WithResource(mv.Resource)
+	full, err := c.srv.addresses.parse(a.jid + "/" + mv.Resource)
 	if err != nil {
 		return false
 	}
@@ -404,7 +389,7 @@ func (c *clustered) fetchSession(a *account, previd string) bool {
 	x := &session{
 		acct:        a,
 		id:          mv.ID,
-		jid:         newAddress(full),
+		jid:         full,
 		client:      mv.Client,
 		carbons:     mv.Carbons,
 		interested:  mv.Interested,
@@ -456,11 +441,7 @@ func (c *clustered) sendSession(request *nats.Msg, a *account, previd string) {
 		return
 	}
 	mv.Push = x.push.Move()
-	data, err := json.Marshal(mv)
-	if err == nil {
-		err = request.Respond(data)
-	}
-	if err != nil {
+	if err := request.Respond([]byte(toJSON(mv))); err != nil {
 		c.srv.log.Warn("session not moved", "session", x.id, "err", err)
 	}
 }
@@ -514,11 +495,7 @@ func (x *session) moveAway() movedSession {
 		mv.Queue = append(mv.Queue, m)
 	}
 
-	x.ended = true
-	x.uncount(slices.Concat(x.sm.queue, x.heldBack)...)
-	x.acct.sessions = slices.DeleteFunc(x.acct.sessions, func(o *session) bool { return o == x })
-	x.stopResumeTimer()
-	x.sm.stopAckTimer()
+	x.remove()
 	x.deleteSaved()
 	return mv
 }

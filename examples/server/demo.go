@@ -16,6 +16,8 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/textfile"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -86,9 +88,8 @@ func runScript(
 	ctx, cancel := context.WithTimeout(ctx, slowdown*30*time.Second)
 	defer cancel()
 	d := &story{
-		script:   script{ctx: ctx, t: t},
-		slowdown: slowdown,
-		events:   make(chan string, 1000), // more than the demo has
+		script: script{ctx: ctx, t: t, slowdown: slowdown},
+		events: make(chan string, 1000), // more than the demo has
 	}
 	cfg := demoConfig(slowdown)
 	cfg.Observer = push.Observers(t.observer(), d.observer(), observer)
@@ -117,7 +118,7 @@ func runScript(
 		return err
 	}
 	defer d.room.Close()
-	d.service = d.connectService(component)
+	d.connectService(component)
 	if d.err != nil {
 		return d.err
 	}
@@ -129,10 +130,8 @@ func runScript(
 // story is a run of the demo's script.
 type story struct {
 	script
-	dial     dialer
-	slowdown time.Duration
-	service  *peer.PushService
-	room     *peer.Room
+	dial dialer
+	room *peer.Room
 	// events receives the names of Juliet's events, the tokens of the reasons
 	// for her devices, and the token of the outcome of each publish.
 	events chan string
@@ -316,18 +315,6 @@ func (d *story) expectPublish(alert bool) {
 			return fmt.Errorf("got the publish %+v, want one to the phone (alert: %v)", p, alert)
 		}
 		return nil
-	})
-}
-
-// expectNoPublish checks that nothing is published for the given duration.
-func (d *story) expectNoPublish(duration time.Duration) {
-	d.step(func() error {
-		ctx, cancel := context.WithTimeout(d.ctx, d.slowdown*duration)
-		defer cancel()
-		if p, err := d.service.Next(ctx); err == nil {
-			return fmt.Errorf("unexpected publish to %s", p.Node)
-		}
-		return d.ctx.Err()
 	})
 }
 
@@ -562,9 +549,11 @@ func (d *story) pushIsOff() {
 // error, and its methods do nothing after that. So a story can be written as a
 // list of steps, and has to check err only at its end.
 type script struct {
-	ctx context.Context
-	t   *timeline
-	err error
+	ctx      context.Context
+	t        *timeline
+	slowdown time.Duration     // see demoConfig
+	service  *peer.PushService // set by connectService
+	err      error
 }
 
 // A dialer opens a connection to a server.
@@ -627,17 +616,16 @@ func (s *script) resume(dial dialer, old *peer.Client) (c *peer.Client) {
 	return c
 }
 
-// connectService returns the push service push.localhost.
-func (s *script) connectService(dial dialer) (service *peer.PushService) {
+// connectService connects the push service push.localhost.
+func (s *script) connectService(dial dialer) {
 	s.step(func() error {
 		conn, err := dial()
 		if err != nil {
 			return err
 		}
-		service, err = peer.ConnectService(conn, "push.localhost", "demo")
+		s.service, err = peer.ConnectService(conn, "push.localhost", "demo")
 		return err
 	})
-	return service
 }
 
 // enablePush enables push for a client, at the service of connectService.
@@ -670,6 +658,18 @@ func (s *script) settle(c *peer.Client) {
 	s.step(func() error { return c.Settle(s.ctx) })
 }
 
+// expectNoPublish checks that nothing is published for the given duration.
+func (s *script) expectNoPublish(duration time.Duration) {
+	s.step(func() error {
+		ctx, cancel := context.WithTimeout(s.ctx, s.slowdown*duration)
+		defer cancel()
+		if p, err := s.service.Next(ctx); err == nil {
+			return fmt.Errorf("unexpected publish to %s", p.Node)
+		}
+		return s.ctx.Err()
+	})
+}
+
 // timeline prints the story of the demo, and a trace of the push Engine's work:
 // events, decisions with their reasons, and publishes.
 type timeline struct {
@@ -684,12 +684,8 @@ type timeline struct {
 }
 
 func newTimeline(w io.Writer) *timeline {
-	t := &timeline{w: w, start: time.Now()}
-	if f, ok := w.(*os.File); ok && os.Getenv("NO_COLOR") == "" {
-		st, err := f.Stat()
-		t.colour = err == nil && st.Mode()&os.ModeCharDevice != 0
-	}
-	return t
+	colour := textfile.IsTerminal(w) && os.Getenv("NO_COLOR") == ""
+	return &timeline{w: w, start: time.Now(), colour: colour}
 }
 
 const (
@@ -799,7 +795,7 @@ func (t *timeline) decided(
 }
 
 func (t *timeline) sent(_ time.Time, n *push.Notification) {
-	text := fmt.Sprintf("to %s: %s, %s", n.Service, n.Class, count(n.Count, "stanza"))
+	text := fmt.Sprintf("to %s: %s, %s", n.Service, n.Class, words.Plural(n.Count, "stanza"))
 	if n.Unread > 0 {
 		text += fmt.Sprintf(", message-count %d", n.Unread)
 	}
@@ -826,8 +822,8 @@ func (t *timeline) effects(e *push.Effects) {
 		t.line("  registration", c.Node, text)
 	}
 	for _, d := range e.Drops {
-		t.line("  dropped", d.Node,
-			fmt.Sprintf("%s, %s: %s", d.Class, count(d.Count, "stanza"), d.Reason.Sentence()))
+		count := words.Plural(d.Count, "stanza")
+		t.line("  dropped", d.Node, fmt.Sprintf("%s, %s: %s", d.Class, count, d.Reason.Sentence()))
 	}
 	for _, a := range e.Advice {
 		keep := "for the normal time again"
@@ -836,14 +832,6 @@ func (t *timeline) effects(e *push.Effects) {
 		}
 		t.line("  resumable", "", fmt.Sprintf("%s: %s", keep, a.Reason.Sentence()))
 	}
-}
-
-// count returns a number with its noun, such as "1 stanza" or "2 stanzas".
-func count(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // After the demo, readers can log in with their own client. To make that easy,

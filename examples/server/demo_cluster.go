@@ -7,12 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/xmpp-push/push/internal/element"
@@ -34,7 +34,7 @@ func nodesDemo(ctx context.Context, o *options, stdout, stderr io.Writer) error 
 	t := newTimeline(stdout)
 	c := &demoCluster{program: program, inspect: o.inspect}
 	if o.verbose && !o.quiet {
-		c.log = stderr
+		c.log = log.New(stderr, "", 0)
 	}
 	defer c.stop()
 
@@ -72,7 +72,7 @@ func playNodes(ctx context.Context, t *timeline, c *demoCluster, n int) error {
 		return err
 	}
 	t.start = time.Now()
-	d := &nodesStory{script: script{ctx: ctx, t: t}}
+	d := &nodesStory{script: script{ctx: ctx, t: t, slowdown: 1}}
 	d.play(c.nodes[0], c.nodes[1], c.nodes[n-1])
 	return d.err
 }
@@ -85,8 +85,7 @@ type demoCluster struct {
 	// is empty, there are no inspectors.
 	inspect string
 	// log, if not nil, receives each event and decision of the servers.
-	log   io.Writer
-	logMu sync.Mutex
+	log *log.Logger
 
 	nodes []*nodeProcess
 }
@@ -114,7 +113,7 @@ func (c *demoCluster) start(ctx context.Context, n int) error {
 		p.cmd = exec.Command(c.program, c.flags(p.name, i, addrs)...)
 		p.cmd.Stderr = &p.log
 		if c.log != nil {
-			p.cmd.Stderr = io.MultiWriter(&p.log, &nodeLog{cluster: c, name: p.name})
+			p.cmd.Stderr = io.MultiWriter(&p.log, &nodeLog{log: c.log, name: p.name})
 		}
 		out, err := p.cmd.StdoutPipe()
 		if err != nil {
@@ -207,14 +206,12 @@ func (p *nodeProcess) readAddresses(out io.Reader) error {
 // demoCluster.log, with the server's name before each. It leaves out the many
 // records of NATS and of the partitions, which would hide the story.
 type nodeLog struct {
-	cluster *demoCluster
-	name    string
-	rest    []byte // the beginning of the next line
+	log  *log.Logger
+	name string
+	rest []byte // the beginning of the next line
 }
 
 func (l *nodeLog) Write(b []byte) (int, error) {
-	l.cluster.logMu.Lock()
-	defer l.cluster.logMu.Unlock()
 	l.rest = append(l.rest, b...)
 	for {
 		line, rest, ok := bytes.Cut(l.rest, []byte("\n"))
@@ -222,17 +219,14 @@ func (l *nodeLog) Write(b []byte) (int, error) {
 			return len(b), nil
 		}
 		if bytes.Contains(line, []byte(`msg="push: `)) {
-			fmt.Fprintf(l.cluster.log, "%s: %s\n", l.name, line)
+			l.log.Printf("%s: %s", l.name, line)
 		}
 		l.rest = rest
 	}
 }
 
 // nodesStory is a run of the story.
-type nodesStory struct {
-	script
-	service *peer.PushService
-}
+type nodesStory struct{ script }
 
 // connect returns a new client of a server.
 func (d *nodesStory) connect(p *nodeProcess, user, resource string) *peer.Client {
@@ -302,20 +296,8 @@ func (d *nodesStory) expectRing() {
 	})
 }
 
-// expectSilence checks that nothing is published for a moment.
-func (d *nodesStory) expectSilence() {
-	d.step(func() error {
-		ctx, cancel := context.WithTimeout(d.ctx, 700*time.Millisecond)
-		defer cancel()
-		if p, err := d.service.Next(ctx); err == nil {
-			return fmt.Errorf("the phone rings again: %+v", p)
-		}
-		return nil
-	})
-}
-
 func (d *nodesStory) play(first, second, third *nodeProcess) {
-	d.service = d.connectService(dialAddress(third.components))
+	d.connectService(dialAddress(third.components))
 	if d.err != nil {
 		return
 	}
@@ -340,7 +322,7 @@ func (d *nodesStory) play(first, second, third *nodeProcess) {
 	d.drop(phone)
 	d.writeToJuliet(romeo, "through yonder window breaks?")
 	d.expectRing()
-	d.expectSilence()
+	d.expectNoPublish(700 * time.Millisecond)
 
 	d.print("\nThe phone connects to another server. " +
 		"Its session moves there, with all missed messages.")

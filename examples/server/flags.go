@@ -44,10 +44,9 @@ type options struct {
 	demo, once bool
 	nodes      int
 
-	load                      bool
-	loadClients, loadMessages int
-	loadRate, loadSeconds     int
-	loadOnly                  string
+	load       bool
+	loadScript loadScript
+	loadOnly   string
 
 	history  *pushhttp.History       // set with -inspect
 	metrics  *pushprometheus.Metrics // set with -inspect
@@ -121,7 +120,7 @@ func (o *options) check() error {
 	if o.certificate == "" && (o.key != "" || o.S2S != "") {
 		return errors.New("-key and -s2s need -certificate")
 	}
-	if o.load && (o.loadClients < 1 || min(o.loadMessages, o.loadRate, o.loadSeconds) < 0) {
+	if l := o.loadScript; o.load && (l.clients < 1 || min(l.messages, l.rate, l.seconds) < 0) {
 		return errors.New("-load-clients must be at least 1, " +
 			"and -load-messages, -load-rate and -load-seconds not negative")
 	}
@@ -354,12 +353,13 @@ func (o *options) defineLoadFlags(f *flag.FlagSet) {
 	f.BoolVar(&o.load, "load", false,
 		"measure the speed, CPU and memory of this server, "+
 			"and of Prosody and ejabberd if they are installed, and exit")
-	f.IntVar(&o.loadClients, "load-clients", 500, "with -load: the number of clients")
-	f.IntVar(&o.loadMessages, "load-messages", 5000,
+	f.IntVar(&o.loadScript.clients, "load-clients", 500, "with -load: the number of clients")
+	f.IntVar(&o.loadScript.messages, "load-messages", 5000,
 		"with -load: the number of messages to offline clients")
-	f.IntVar(&o.loadRate, "load-rate", 100,
+	f.IntVar(&o.loadScript.rate, "load-rate", 100,
 		"with -load: messages per second in the phase with a fixed rate")
-	f.IntVar(&o.loadSeconds, "load-seconds", 20, "with -load: the length of that phase in seconds")
+	f.IntVar(&o.loadScript.seconds, "load-seconds", 20,
+		"with -load: the length of that phase in seconds")
 	f.StringVar(&o.loadOnly, "load-only", "",
 		"with -load: measure only servers whose name contains this text, "+
 			"such as ours, Prosody or SQLite")

@@ -3,9 +3,9 @@ package main
 import (
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/webpush"
 )
@@ -92,8 +92,7 @@ func (a *account) answerOthers(iq *element.Element) []*element.Element {
 	pubsub := iq.Child(nsPubsub, "pubsub")
 	switch ours := pubsub != nil && pubsub == iq.First(); {
 	case ours && iq.Get("type") == "get":
-		from, _, _ := strings.Cut(iq.Get("from"), "/")
-		return []*element.Element{a.itemsIQ(iq, from)}
+		return []*element.Element{a.itemsIQ(iq, addr.Bare(iq.Get("from")))}
 	case ours && iq.Get("type") == "set" && isSubscription(pubsub.First()):
 		reply, out := a.subscribeIQ(iq)
 		return append([]*element.Element{reply}, out...)

@@ -39,7 +39,8 @@ func (s *Server) newLink() error {
 	}
 	if cc := s.cfg.Cluster; cc.Node != "" && cc.Secret != "" {
 		cfg.Secret = cc.Secret
-		cfg.Broadcast = s.broadcastReply
+		// Another server can connect back to any node.
+		cfg.Broadcast = func(reply []byte) { s.cluster.publish(linkSubject, string(reply)) }
 	}
 	link, err := pushlink.New(cfg)
 	if err != nil {
@@ -48,14 +49,6 @@ func (s *Server) newLink() error {
 	s.link = link
 	s.linkListener, err = net.Listen("tcp", s.cfg.S2S)
 	return err
-}
-
-// broadcastReply sends a reply to the other nodes of the cluster, because
-// another server can connect back to any of them.
-func (s *Server) broadcastReply(reply []byte) {
-	if err := s.cluster.nats.Conn().Publish(linkSubject, reply); err != nil {
-		s.log.Warn("the other nodes were not informed", "what", linkSubject, "err", err)
-	}
 }
 
 // serveLink accepts other servers. The push Engine and the cluster must exist.

@@ -53,13 +53,7 @@ load that of this program. Memory is that of the server at the end.
 // lower rate. This server and Prosody are also measured with storage that
 // survives a crash.
 func load(ctx context.Context, w io.Writer, o *options) error {
-	l := &loadScript{
-		w:        w,
-		clients:  o.loadClients,
-		messages: o.loadMessages,
-		rate:     o.loadRate,
-		seconds:  o.loadSeconds,
-	}
+	l := &o.loadScript
 	fmt.Fprintf(w, loadLegend, l.clients, loadInFlight, l.messages, l.rate, l.seconds)
 	fmt.Fprintf(w, loadRow, "server", "phase", "messages", "publishes", "a second",
 		"p50", "p99", "CPU", "load", "memory")
@@ -75,7 +69,7 @@ func load(ctx context.Context, w io.Writer, o *options) error {
 		if err != nil {
 			return err
 		}
-		run := &loadRun{loadScript: l, name: c.name, server: server}
+		run := &loadRun{loadScript: l, w: w, name: c.name, server: server}
 		err = run.measure(ctx)
 		log := server.Log()
 		server.Stop()
@@ -131,7 +125,6 @@ func candidates(database string, users []string) []candidate {
 
 // loadScript contains what is the same for each server.
 type loadScript struct {
-	w                 io.Writer
 	clients, messages int // see the flags -load-clients and -load-messages
 	rate, seconds     int // see the flags -load-rate and -load-seconds
 }
@@ -183,6 +176,7 @@ func (l *loadScript) phases() []phase {
 // loadRun measures one server.
 type loadRun struct {
 	*loadScript
+	w       io.Writer
 	name    string
 	server  *launch.Server
 	senders []*peer.Client

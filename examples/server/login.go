@@ -435,7 +435,7 @@ func (x *saslExchange) identify(user, actFor string) (password []byte) {
 		return []byte(newID())
 	}
 	x.name = j.Localpart()
-	a := x.srv.account(newAddress(j))
+	a := x.srv.owner(j.String())
 	if a == nil || actFor != "" && actFor != a.jid {
 		return []byte(newID())
 	}
@@ -516,12 +516,14 @@ func (x *saslExchange) scram(newHash func() hash.Hash, plus bool, message string
 	if plus {
 		binding = append(binding, x.stream.channelBinding()...)
 	}
-	final, ok := parseClientFinal(message)
-	if !ok || final.nonce != nonce || final.binding != encode(binding) {
+	// The final message is "c=BINDING,r=NONCE,p=PROOF". It can have further
+	// attributes before the proof.
+	signed, given, _ := strings.Cut(message, ",p=")
+	if !strings.HasPrefix(signed+",", "c="+encode(binding)+",r="+nonce+",") {
 		return "", errNotAuthorized
 	}
-	proof, signature := scramSign(newHash, salted, first.bare+","+challenge+","+final.withoutProof)
-	if !hmac.Equal(final.proof, proof) {
+	proof, signature := scramSign(newHash, salted, first.bare+","+challenge+","+signed)
+	if !hmac.Equal([]byte(given), []byte(encode(proof))) {
 		return "", errNotAuthorized
 	}
 	return "v=" + encode(signature), nil
@@ -607,40 +609,6 @@ func parseClientFirst(message string) (first clientFirst, ok bool) {
 		actFor:      unescapeName(actFor),
 		user:        unescapeName(user),
 		nonce:       nonce,
-	}, true
-}
-
-// clientFinal is the client's final message (RFC 5802 §7).
-type clientFinal struct {
-	withoutProof string // the message up to its last attribute
-	binding      string // in Base64
-	nonce        string
-	proof        []byte
-}
-
-// parseClientFinal parses "c=BINDING,r=NONCE,p=PROOF". It ignores further
-// attributes before the proof.
-func parseClientFinal(message string) (final clientFinal, ok bool) {
-	parts := strings.Split(message, ",")
-	if len(parts) < 3 {
-		return clientFinal{}, false
-	}
-	last := len(parts) - 1
-	binding, hasBinding := strings.CutPrefix(parts[0], "c=")
-	nonce, hasNonce := strings.CutPrefix(parts[1], "r=")
-	encodedProof, hasProof := strings.CutPrefix(parts[last], "p=")
-	if !hasBinding || !hasNonce || !hasProof {
-		return clientFinal{}, false
-	}
-	proof, err := base64.StdEncoding.DecodeString(encodedProof)
-	if err != nil {
-		return clientFinal{}, false
-	}
-	return clientFinal{
-		withoutProof: strings.Join(parts[:last], ","),
-		binding:      binding,
-		nonce:        nonce,
-		proof:        proof,
 	}, true
 }
 
@@ -846,10 +814,6 @@ func countingKey(conn net.Conn) (at netip.Prefix, counted bool) {
 		return netip.Prefix{}, false
 	}
 	ip := tcp.AddrPort().Addr().Unmap().WithZone("")
-	bits := ip.BitLen()
-	if ip.Is6() {
-		bits = 64
-	}
-	at, err := ip.Prefix(bits)
+	at, err := ip.Prefix(min(ip.BitLen(), 64))
 	return at, err == nil
 }

@@ -212,7 +212,7 @@ const (
 	exampleFirst     = "n,,n=user,r=rOprNGfwEbeRWgbNEkqO"
 	exampleChallenge = "r=" + exampleNonce + ",s=" + exampleSalt + ",i=4096"
 	exampleProof     = "dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="
-	exampleFinal     = "c=biws,r=" + exampleNonce + ",p=" + exampleProof
+	exampleFinal     = "c=biws,r=" + exampleNonce // without the proof
 	exampleSignature = "6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="
 )
 
@@ -220,15 +220,13 @@ func TestSCRAMExample(t *testing.T) {
 	first, ok := parseClientFirst(exampleFirst)
 	require.True(t, ok)
 	require.Equal(t, "user", first.user)
-	final, ok := parseClientFinal(exampleFinal)
-	require.True(t, ok)
 	salt, err := base64.StdEncoding.DecodeString(exampleSalt)
 	require.NoError(t, err)
 
 	salted := sasl.SCRAMSaltPassword(sha256.New, []byte("pencil"), salt, scramRounds)
-	authMessage := first.bare + "," + exampleChallenge + "," + final.withoutProof
+	authMessage := first.bare + "," + exampleChallenge + "," + exampleFinal
 	proof, signature := scramSign(sha256.New, salted, authMessage)
-	require.Equal(t, final.proof, proof)
+	require.Equal(t, exampleProof, base64.StdEncoding.EncodeToString(proof))
 	require.Equal(t, exampleSignature, base64.StdEncoding.EncodeToString(signature))
 }
 
@@ -240,16 +238,13 @@ func TestSCRAMNames(t *testing.T) {
 }
 
 func FuzzSCRAM(f *testing.F) {
-	for _, seed := range []string{exampleFirst, exampleFinal, "n,,m=x,n=a,r=b", "c=,r=,p=="} {
+	for _, seed := range []string{exampleFirst, exampleFinal, "n,,m=x,n=a,r=b"} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, message string) {
 		if first, ok := parseClientFirst(message); ok {
 			require.Equal(t, message, first.header+first.bare)
 			require.NotEmpty(t, first.nonce)
-		}
-		if final, ok := parseClientFinal(message); ok {
-			require.True(t, strings.HasPrefix(message, final.withoutProof+",p="))
 		}
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 )
 
@@ -620,7 +621,7 @@ func (x *session) wants(st *element.Element) bool {
 // are not contacts (MLOMEMO.m). subscribeIQ also returns stanzas to route.
 func (a *account) subscribeIQ(iq *element.Element) (*element.Element, []*element.Element) {
 	action := iq.First().First()
-	reader, _, _ := strings.Cut(iq.Get("from"), "/")
+	reader := addr.Bare(iq.Get("from"))
 	named, err := a.srv.addresses.parse(action.Get("jid"))
 	if err != nil || named.bare != reader {
 		invalid := element.New(nsPubsubErrors, "invalid-jid")

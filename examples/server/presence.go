@@ -61,9 +61,6 @@ func (a *account) canAddContact(bare string) bool {
 	return a.roster[bare] != nil || len(a.roster) < maxContacts
 }
 
-// isZero reports whether the entry contains nothing.
-func (c *contact) isZero() bool { return reflect.ValueOf(c).Elem().IsZero() }
-
 // canStoreRequest reports whether the account can store a subscription request
 // from somebody who is not in the roster.
 func (a *account) canStoreRequest(from jid.JID) bool {
@@ -79,14 +76,12 @@ func (a *account) canStoreRequest(from jid.JID) bool {
 // saveContact writes an entry to the database. It deletes an entry that
 // contains nothing.
 func (a *account) saveContact(bare string) {
-	if c := a.roster[bare]; c != nil && c.isZero() {
+	if c := a.contact(bare); reflect.ValueOf(*c).IsZero() {
 		delete(a.roster, bare)
-	}
-	if c := a.roster[bare]; c != nil {
+		a.srv.db.Do("DELETE FROM contact WHERE account = ? AND jid = ?", a.jid, bare)
+	} else {
 		a.srv.db.Do(`INSERT INTO contact VALUES (?, ?, ?)
 			ON CONFLICT (account, jid) DO UPDATE SET json = excluded.json`, a.jid, bare, toJSON(c))
-	} else {
-		a.srv.db.Do("DELETE FROM contact WHERE account = ? AND jid = ?", a.jid, bare)
 	}
 	a.chatChanged(bare)
 }

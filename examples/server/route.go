@@ -226,7 +226,7 @@ func (s *Server) routeOne(st *element.Element) []*element.Element {
 	if to.Localpart() == "" {
 		return []*element.Element{s.answer(st)}
 	}
-	a := s.account(to)
+	a := s.owner(to.bare)
 	if a == nil {
 		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
 	}
@@ -316,7 +316,7 @@ func (a *account) receiveMessage(
 			return nil
 		}
 		from, err := a.srv.addresses.parse(st.Get("from"))
-		if to.Resourcepart() == "" && err == nil && a.srv.account(from) == nil {
+		if to.Resourcepart() == "" && err == nil && a.srv.owner(from.bare) == nil {
 			a.reportMessage(m)
 		}
 		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
@@ -652,14 +652,6 @@ type address struct {
 func newAddress(j jid.JID) address { return address{j, j.String(), j.Bare().String()} }
 
 func (a address) String() string { return a.full }
-
-// domainOf returns the domain of a bare JID.
-func domainOf(bare string) string {
-	if _, domain, ok := strings.Cut(bare, "@"); ok {
-		return domain
-	}
-	return bare
-}
 
 // addresses caches the results of jid.Parse. Most addresses in stanzas have
 // occurred before, and preparing an address (RFC 7622) takes longer than

@@ -4,12 +4,12 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/tls"
-	"encoding/base32"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"runtime/debug"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -92,7 +92,7 @@ type Server struct {
 	// messages is the number of the latest message in the database.
 	messages atomic.Int64
 
-	accounts  sync.Map // of localpart to *account
+	accounts  sync.Map // of bare JID to *account
 	addresses addresses
 	quotas    quotas
 	// saltKey is the secret from which the salts of SCRAM are derived.
@@ -104,7 +104,6 @@ type Server struct {
 	components map[string]*stream // by domain
 	listeners  []net.Listener
 	streams    map[*stream]struct{}
-	closed     bool
 	// stopping is set while the server stops. If it stores its data, the
 	// sessions continue after the next start, although their connections end.
 	stopping  atomic.Bool
@@ -179,7 +178,7 @@ func (s *Server) AddAccount(name, password string) error {
 	if err != nil || name == "" {
 		return fmt.Errorf("%q is not the name of an account", name)
 	}
-	s.accounts.Store(j.Localpart(), newAccount(s, j, password))
+	s.accounts.Store(j.String(), newAccount(s, j, password))
 	return nil
 }
 
@@ -264,7 +263,7 @@ func (s *Server) serveStream(conn net.Conn, space string, serve func(t *stream, 
 func (s *Server) addStream(t *stream) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed {
+	if s.stopping.Load() {
 		return false
 	}
 	s.streams[t] = struct{}{}
@@ -285,15 +284,13 @@ func (s *Server) removeStream(t *stream) {
 // end.
 func (s *Server) Close(ctx context.Context) error {
 	s.mu.Lock()
-	if !s.closed {
+	if !s.stopping.Swap(true) {
 		close(s.closing)
 	}
-	s.closed = true
 	for _, l := range s.listeners {
 		l.Close()
 	}
 	s.mu.Unlock()
-	s.stopping.Store(true)
 	if !s.db.Durable {
 		for a := range s.allAccounts() {
 			s.route(a.endAll("system-shutdown")...)
@@ -341,13 +338,7 @@ func (s *Server) closeStreams(match func(*stream) bool) {
 }
 
 // newID returns a unique string that cannot be guessed.
-func newID() string {
-	var b [15]byte
-	rand.Read(b[:])
-	return idEncoding.EncodeToString(b[:])
-}
-
-var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567")
+func newID() string { return strings.ToLower(rand.Text()) }
 
 // A panic in this server ends only the stream for which the code was running,
 // because callSafely calls all code that runs for a stream or a timer. Code

@@ -207,7 +207,7 @@ func TestConflict(t *testing.T) {
 		}); err != peer.ErrGone {
 			t.Errorf("the first session: got %v, want ErrGone", err)
 		}
-		if got := w.srv.sessions("juliet"); !slices.Equal(got, []string{"juliet@localhost/phone"}) {
+		if got := w.srv.accountNamed("juliet").sessionJIDs(); !slices.Equal(got, []string{"juliet@localhost/phone"}) {
 			t.Errorf("sessions %q, want only the phone", got)
 		}
 		second.Close()
@@ -380,9 +380,9 @@ func TestResumeConcurrently(t *testing.T) {
 			}
 		}
 		mu.Unlock()
-		if have != 1 || len(w.srv.sessions("juliet")) != 1 {
+		if have != 1 || len(w.srv.accountNamed("juliet").sessionJIDs()) != 1 {
 			t.Errorf("%d streams have the session, want 1; sessions: %v", have,
-				w.srv.sessions("juliet"))
+				w.srv.accountNamed("juliet").sessionJIDs())
 		}
 		for _, c := range append(all, conn) {
 			c.Close()

@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"mellium.im/sasl"
@@ -195,15 +194,6 @@ func (s *Server) shrinkMessages() error {
 		}
 	}
 	return s.db.Settle()
-}
-
-// owner returns the account with a bare JID, or nil if it no longer exists.
-func (s *Server) owner(bare string) *account {
-	local, domain, _ := strings.Cut(bare, "@")
-	if domain != s.domain {
-		return nil
-	}
-	return s.accountNamed(local)
 }
 
 // readOwned is like keep.Keep.Read, for a query that has the column account

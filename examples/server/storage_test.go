@@ -956,7 +956,7 @@ func TestNameUsedAgain(t *testing.T) {
 				has("preferences",
 					strings.Contains(answer(romeo, element.New(nsMAM, "prefs")), "roster"))
 				has("notes", strings.Contains(answer(romeo, reading("urn:notes")), "secret"))
-				has("session", len(w.srv.sessions("romeo")) > 1)
+				has("session", len(w.srv.accountNamed("romeo").sessionJIDs()) > 1)
 				status, err := w.srv.push.engine.Inspect(w.ctx(), "romeo@localhost")
 				w.ok(err)
 				has("phone", len(status.Registrations) > 0)

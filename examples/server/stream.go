@@ -69,9 +69,6 @@ type stream struct {
 	// output contains the data that waits to be written. It is nil if there is
 	// none.
 	output *bytes.Buffer
-	// frameEnds contains the position in output at which each WebSocket message
-	// ends.
-	frameEnds []int
 	// closing is set when nothing more may be sent.
 	closing bool
 	// stopped is set when writeLoop has returned.
@@ -108,7 +105,6 @@ func (t *stream) Read(b []byte) (int, error) {
 // header is not valid XML, readHeader sends the server's own header, because a
 // stream error can only follow a header.
 func (t *stream) readHeader(domain string) (*element.Element, error) {
-	t.in.Restart()
 	head, err := t.in.Header()
 	if err != nil {
 		if errors.Is(err, element.ErrXML) {
@@ -165,7 +161,8 @@ func (t *stream) writeLoop() {
 	for range t.wake {
 		runtime.Gosched() // let other goroutines add data to output
 		t.mu.Lock()
-		out, ends := t.takeOutput()
+		out := t.output
+		t.output = nil
 		closing := t.closing
 		written := t.written
 		t.written = nil
@@ -178,7 +175,7 @@ func (t *stream) writeLoop() {
 				timeout = time.Second
 			}
 			t.conn.SetWriteDeadline(time.Now().Add(timeout))
-			err = t.write(out, ends)
+			err = t.write(out)
 		}
 		callAll(written)
 		if err != nil || closing {
@@ -197,14 +194,6 @@ func (t *stream) stop() {
 	t.written = nil
 	t.mu.Unlock()
 	callAll(written)
-}
-
-// takeOutput returns output and frameEnds, and empties them. t.mu must be held.
-func (t *stream) takeOutput() (*bytes.Buffer, []int) {
-	out, ends := t.output, t.frameEnds
-	t.output = nil
-	t.frameEnds = nil
-	return out, ends
 }
 
 // afterWrite calls f when all data that was sent so far is written or lost.
@@ -232,12 +221,13 @@ func callAll(fs []func()) {
 // and writeLoop does not run yet.
 func (t *stream) flush() error {
 	t.mu.Lock()
-	out, ends := t.takeOutput()
+	out := t.output
+	t.output = nil
 	t.mu.Unlock()
 	if out == nil {
 		return nil
 	}
-	return t.write(out, ends)
+	return t.write(out)
 }
 
 // flushAndRead calls flush, and returns the other side's next element.
@@ -253,12 +243,8 @@ var buffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
 // write writes a buffer to the connection. Then it returns the buffer to the
 // pool, unless the buffer is unusually large.
-func (t *stream) write(out *bytes.Buffer, ends []int) (err error) {
-	if c, ok := t.conn.(*socket); ok {
-		err = c.writeFrames(out.Bytes(), ends)
-	} else {
-		_, err = t.conn.Write(out.Bytes())
-	}
+func (t *stream) write(out *bytes.Buffer) error {
+	_, err := t.conn.Write(out.Bytes())
 	if out.Cap() <= 64<<10 {
 		out.Reset()
 		buffers.Put(out)
@@ -318,7 +304,7 @@ func (t *stream) buffer(b []byte) {
 	}
 	t.output.Write(b)
 	if t.framed {
-		t.frameEnds = append(t.frameEnds, t.output.Len())
+		t.output.WriteByte(endOfMessage)
 	}
 }
 
@@ -416,8 +402,8 @@ func (s *Server) serveWebSocket(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// socket implements net.Conn for a WebSocket. Each Write sends one message.
-// Read returns the contents of all messages as one stream.
+// socket implements net.Conn for a WebSocket. Read returns the contents of all
+// messages as one stream.
 type socket struct {
 	net.Conn
 	remote net.Addr
@@ -425,17 +411,18 @@ type socket struct {
 
 func (c *socket) RemoteAddr() net.Addr { return c.remote }
 
-// writeFrames writes each element in b as a message. ends contains the
-// positions at which the elements end.
-func (c *socket) writeFrames(b []byte, ends []int) error {
-	from := 0
-	for _, end := range ends {
-		if _, err := c.Conn.Write(b[from:end]); err != nil {
-			return err
+// endOfMessage follows each element in the output for a socket. XML cannot
+// contain this byte.
+const endOfMessage = 0
+
+// Write writes each element in b as a message.
+func (c *socket) Write(b []byte) (int, error) {
+	for e := range bytes.SplitSeq(b[:len(b)-1], []byte{endOfMessage}) {
+		if _, err := c.Conn.Write(e); err != nil {
+			return 0, err
 		}
-		from = end
 	}
-	return nil
+	return len(b), nil
 }
 
 // Close closes the WebSocket. It waits up to a second for the other side to

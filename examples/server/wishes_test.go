@@ -133,6 +133,8 @@ func TestWishes(t *testing.T) {
 		phone = w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "phone", ""))
 		phone.Close()
+		// A request that is still pending would not be delivered again.
+		w.ok(nurse.Send(newPresence("unsubscribe", "", "juliet@localhost")))
 		ask(nurse)
 		w.published(time.Minute, "phone alert")
 		seen := w.svc.Seen()

@@ -536,3 +536,5 @@ func (o *output) waitFor(t *testing.T, pattern string) string {
 	t.Fatalf("%s is not in the output:\n%s", pattern, o)
 	return ""
 }
+
+func (s *Server) accountNamed(name string) *account { return s.owner(name + "@" + s.domain) }

@@ -316,10 +316,7 @@ func (k *Keep) write() {
 		}
 		var closed bool
 		batch, closed = k.takeQueue(batch[:0])
-		err := k.commit(batch)
-		if err != nil && !closed {
-			closed, err = k.retry(batch, err)
-		}
+		closed, err := k.commitOrRetry(batch, closed)
 		for _, o := range batch {
 			if o.done != nil {
 				o.done(err)
@@ -357,10 +354,13 @@ func (k *Keep) takeQueue(empty []op) (batch []op, closed bool) {
 	return batch, k.closed
 }
 
-// retry repeats a commit that has failed with err, until it succeeds or the
-// Keep is closed.
-func (k *Keep) retry(batch []op, err error) (closed bool, _ error) {
-	for err != nil && !closed {
+// commitOrRetry repeats commit until it succeeds or the Keep is closed.
+func (k *Keep) commitOrRetry(batch []op, closed bool) (bool, error) {
+	for {
+		err := k.commit(batch)
+		if err == nil || closed {
+			return closed, err
+		}
 		k.log.Error("data cannot be stored; nothing is acknowledged until that is possible again",
 			"err", err)
 		select {
@@ -368,9 +368,7 @@ func (k *Keep) retry(batch []op, err error) (closed bool, _ error) {
 		case <-k.stop:
 			closed = true
 		}
-		err = k.commit(batch)
 	}
-	return closed, err
 }
 
 // waitForMore lets the queue grow after a large batch; see manyWrites.
@@ -393,38 +391,36 @@ func (k *Keep) commit(batch []op) (err error) {
 	}
 	<-k.connFree
 	defer func() { k.connFree <- struct{}{} }()
-	ctx := context.Background()
-	if err := k.exec(ctx, "BEGIN IMMEDIATE"); err != nil {
+	if err := k.exec("BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
-			k.conn.ExecContext(ctx, "ROLLBACK")
+			k.exec("ROLLBACK")
 		}
 	}()
-	for i := range batch {
-		o := &batch[i]
+	for _, o := range batch {
 		if o.query == "" {
 			continue
 		}
-		if err := k.exec(ctx, o.query, o.args...); err != nil {
+		if err := k.exec(o.query, o.args...); err != nil {
 			return fmt.Errorf("%s: %w", o.query, err)
 		}
 	}
-	return k.exec(ctx, "COMMIT")
+	return k.exec("COMMIT")
 }
 
 // exec executes a statement on the writer's connection. It prepares each
 // statement only once.
-func (k *Keep) exec(ctx context.Context, query string, args ...any) (err error) {
+func (k *Keep) exec(query string, args ...any) (err error) {
 	st := k.prepared[query]
 	if st == nil {
-		if st, err = k.conn.PrepareContext(ctx, query); err != nil {
+		if st, err = k.conn.PrepareContext(context.Background(), query); err != nil {
 			return err
 		}
 		k.prepared[query] = st
 	}
-	_, err = st.ExecContext(ctx, args...)
+	_, err = st.Exec(args...)
 	return err
 }
 
