@@ -257,7 +257,7 @@ func restore(st *push.AccountStatus, p *push.Policy, now time.Time) *push.Accoun
 // differ.
 func sameState(a push.AccountStatus, b *push.AccountStatus) bool {
 	return slices.EqualFunc(a.Registrations, b.Registrations, sameRegistration) &&
-		slices.Equal(byAge(a), byAge(*b)) &&
+		slices.Equal(byAge(&a), byAge(b)) &&
 		slices.EqualFunc(a.Sessions, b.Sessions, sameSession)
 }
 
@@ -284,10 +284,9 @@ func sameSession(x, y push.SessionStatus) bool {
 
 // byAge returns the keys of the registrations in the order in which push.Evict
 // would remove them.
-func byAge(st push.AccountStatus) []push.Key {
-	rs := make([]push.Registration, len(st.Registrations))
-	for i, r := range st.Registrations {
-		rs[i] = r.Registration
+func byAge(st *push.AccountStatus) []push.Key {
+	rs := registrationsOf(st)
+	for i := range rs {
 		rs[i].Enabled = rs[i].Enabled.Truncate(time.Millisecond)
 	}
 	var keys []push.Key

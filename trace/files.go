@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"compress/gzip"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -13,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf16"
-	"unicode/utf8"
 )
 
 // This file opens the files of a recording as operators pass them on: several
@@ -99,7 +99,7 @@ func unpack(src io.Reader, maxBytes int64) (*bufio.Reader, error) {
 		if err != nil {
 			return nil, fmt.Errorf("gzip: %w", err)
 		}
-		limited := &unpackLimiter{&truncatedGzip{z}, maxBytes}
+		limited := &limiter{&truncatedGzip{z}, maxBytes + 1, errUnpackedSize}
 		return decodeText(bufio.NewReaderSize(limited, bufferBytes))
 	case bytes.HasPrefix(magic, []byte("PK\x03\x04")):
 		members, err := unzip(r, maxBytes)
@@ -128,19 +128,19 @@ func (u *truncatedGzip) Read(p []byte) (int, error) {
 var errUnpackedSize = fmt.Errorf(
 	"the unpacked data has more than %d GiB, so it cannot be a recording", MaxUnpacked>>30)
 
-// unpackLimiter is a reader of unpacked data. It returns an error if there are
-// more bytes than allowed.
-type unpackLimiter struct {
+// limiter is like io.LimitedReader, but ends with an error.
+type limiter struct {
 	r         io.Reader
-	remaining int64 // number of bytes that are still allowed
+	remaining int64 // number of bytes that can still be read
+	err       error // the result after these bytes
 }
 
-func (b *unpackLimiter) Read(p []byte) (int, error) {
-	n, err := b.r.Read(p)
-	b.remaining -= int64(n)
-	if b.remaining < 0 {
-		return 0, errUnpackedSize
+func (l *limiter) Read(p []byte) (int, error) {
+	if l.remaining <= 0 {
+		return 0, l.err
 	}
+	n, err := l.r.Read(p[:min(int64(len(p)), l.remaining)])
+	l.remaining -= int64(n)
 	return n, err
 }
 
@@ -187,7 +187,7 @@ func unzip(src io.Reader, maxBytes int64) (io.Reader, error) {
 		if err != nil {
 			return nil, fmt.Errorf("zip: %w", err)
 		}
-		rs[i] = &unpackLimiter{r, maxBytes}
+		rs[i] = &limiter{r, maxBytes + 1, errUnpackedSize}
 	}
 	return Join(rs...), nil
 }
@@ -261,12 +261,13 @@ func firstTime(r io.Reader) (int64, error) {
 func decodeText(r *bufio.Reader) (*bufio.Reader, error) {
 	head, _ := r.Peek(4)
 	switch {
-	case bytes.HasPrefix(head, []byte{0xef, 0xbb, 0xbf}):
-		_, _ = r.Discard(3)
 	case bytes.HasPrefix(head, []byte{0xff, 0xfe}), isASCII16(head, 0, 1):
-		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 0, highByte: 1}, bufferBytes)
+		r = bufio.NewReaderSize(&utf16Reader{r: r, order: binary.LittleEndian}, bufferBytes)
 	case bytes.HasPrefix(head, []byte{0xfe, 0xff}), isASCII16(head, 1, 0):
-		r = bufio.NewReaderSize(&utf16Reader{r: r, lowByte: 1, highByte: 0}, bufferBytes)
+		r = bufio.NewReaderSize(&utf16Reader{r: r, order: binary.BigEndian}, bufferBytes)
+	}
+	if mark, _ := r.Peek(3); string(mark) == "\ufeff" {
+		_, _ = r.Discard(3)
 	}
 	head, _ = r.Peek(sniffBytes)
 	if err := foreignFormat(head); err != nil {
@@ -327,66 +328,30 @@ func foreignFormat(head []byte) error {
 
 // utf16Reader converts UTF-16 to UTF-8.
 type utf16Reader struct {
-	r *bufio.Reader
-	// lowByte and highByte are the positions of the low and the high byte in
-	// each pair of bytes.
-	lowByte, highByte int
-	out               []byte // converted text that Read has not returned yet
-	begun             bool   // set after the first character
+	r     *bufio.Reader
+	order binary.ByteOrder
+	out   bytes.Buffer // converted text that Read has not returned yet
 }
-
-func (w *utf16Reader) readUnit() (rune, error) {
-	b, err := w.r.Peek(2)
-	if len(b) < 2 {
-		if err == nil || len(b) == 1 {
-			err = io.EOF
-		}
-		return 0, err
-	}
-	u := w.unit(b)
-	_, _ = w.r.Discard(2)
-	return u, nil
-}
-
-// completePair returns the character that begins with the surrogate c. If the
-// next unit does not belong to c, it returns c.
-func (w *utf16Reader) completePair(c rune) rune {
-	next, err := w.r.Peek(2)
-	if err != nil {
-		return c
-	}
-	pair := utf16.DecodeRune(c, w.unit(next))
-	if pair == utf8.RuneError {
-		return c
-	}
-	_, _ = w.r.Discard(2)
-	return pair
-}
-
-// unit returns the value of a pair of bytes.
-func (w *utf16Reader) unit(b []byte) rune { return rune(b[w.lowByte]) | rune(b[w.highByte])<<8 }
 
 func (w *utf16Reader) Read(p []byte) (int, error) {
-	for len(w.out) < len(p) && len(w.out) < 4096 {
-		c, err := w.readUnit()
-		if err != nil {
-			if len(w.out) == 0 {
-				return 0, err
-			}
-			break
-		}
-		if utf16.IsSurrogate(c) {
-			c = w.completePair(c)
-		}
-		isByteOrderMark := c == 0xfeff && !w.begun
-		w.begun = true
-		if !isByteOrderMark {
-			w.out = utf8.AppendRune(w.out, c)
-		}
+	if w.out.Len() > 0 {
+		return w.out.Read(p)
 	}
-	n := copy(p, w.out)
-	w.out = w.out[:copy(w.out, w.out[n:])]
-	return n, nil
+	b, err := w.r.Peek(4096)
+	if len(b) < 2 {
+		return 0, err
+	}
+	units := make([]uint16, len(b)/2)
+	for i := range units {
+		units[i] = w.order.Uint16(b[2*i:])
+	}
+	// The first half of a surrogate pair has to wait for the second one.
+	if last := len(units) - 1; err == nil && units[last]&0xfc00 == 0xd800 {
+		units = units[:last]
+	}
+	_, _ = w.r.Discard(2 * len(units))
+	w.out.WriteString(string(utf16.Decode(units)))
+	return w.out.Read(p)
 }
 
 // newlineReader is a reader that converts carriage returns to newlines.

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"regexp"
 	"slices"
@@ -210,17 +211,16 @@ func (p *Policy) UnmarshalJSON(data []byte) error {
 	var out Policy
 	fields := out.fields()
 	var errs []error
-	for key, raw := range in {
+	for _, key := range slices.Sorted(maps.Keys(in)) {
 		f, ok := fields[key]
 		if !ok {
 			errs = append(errs, fmt.Errorf("policy has no %q", shorten(key)))
 			continue
 		}
-		if err := unmarshalSetting(key, raw, f.Addr().Interface()); err != nil {
+		if err := unmarshalSetting(key, in[key], f.Addr().Interface()); err != nil {
 			errs = append(errs, err)
 		}
 	}
-	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}

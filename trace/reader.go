@@ -123,9 +123,10 @@ type Observed struct {
 type Reader struct {
 	in        io.Reader
 	r         *bufio.Reader // nil until the first line is read
+	text      []byte        // the current line
 	line      int           // number of the current line, from 1
 	number    uint64        // number of events read
-	lastTime  instant       // time of the previous line
+	lastTime  time.Time     // time of the previous line
 	begun     bool          // set after the first line
 	tornLines int           // result of Torn
 	started   int64         // Config.Started of the last config line
@@ -143,18 +144,10 @@ type Reader struct {
 	seen     seenStanzas
 }
 
-// instant is the time of a line.
-type instant struct{ ms, ns int64 }
-
-// beginning is earlier than any line.
-var beginning = instant{ms: -1 << 62}
-
-func (i instant) before(o instant) bool { return i.ms < o.ms || i.ms == o.ms && i.ns < o.ns }
-
 // NewReader returns a Reader of a trace. The trace can be compressed, and can
 // have any format that the package comment lists.
 func NewReader(r io.Reader) *Reader {
-	return &Reader{in: r, lastTime: beginning, sessions: make(map[string]string)}
+	return &Reader{in: r, sessions: make(map[string]string)}
 }
 
 // Torn returns the number of incomplete lines that were skipped. A file ends
@@ -245,9 +238,6 @@ func (r *Reader) readError(err error) error {
 // objectIn returns the part of a line that should be a JSON object. It returns
 // false if the line must be skipped.
 func (r *Reader) objectIn(data []byte) ([]byte, bool) {
-	if !r.begun {
-		data = bytes.Clone(data) // isOutside reads ahead in the same buffer
-	}
 	if line := bytes.TrimSpace(data); len(line) == 0 || r.isOutside(line) {
 		return nil, false
 	}
@@ -260,7 +250,6 @@ func (r *Reader) objectIn(data []byte) ([]byte, bool) {
 	}
 	// The line may be the incomplete end of a file. If files were joined, the
 	// next one follows after that line, or directly after its last byte.
-	data = bytes.Clone(data)
 	if r.begun && (!bytes.HasSuffix(data, []byte("\n")) || r.configFollows()) {
 		r.tornLines++
 		return nil, false
@@ -281,7 +270,7 @@ func (r *Reader) configFollows() bool {
 // configBegins is the beginning of config lines written by a Recorder.
 const configBegins = `{"type":"config"`
 
-// readLine returns the next line. It is valid until the next read from r.r.
+// readLine returns the next line. It is valid until the next call.
 func (r *Reader) readLine() ([]byte, error) {
 	if r.r == nil {
 		var err error
@@ -290,25 +279,19 @@ func (r *Reader) readLine() ([]byte, error) {
 		}
 	}
 	r.line++
-	data, err := r.r.ReadSlice('\n')
-	if err == nil || err == io.EOF && len(data) > 0 {
-		return data, nil
-	}
-	if !errors.Is(err, bufio.ErrBufferFull) {
-		return nil, err
-	}
-	long := bytes.Clone(data)
-	for errors.Is(err, bufio.ErrBufferFull) {
-		data, err = r.r.ReadSlice('\n')
-		long = append(long, data...)
-		if len(long) > MaxLine {
-			return nil, &Error{r.line, errTooLong}
+	r.text = r.text[:0]
+	for {
+		part, err := r.r.ReadSlice('\n')
+		r.text = append(r.text, part...)
+		switch {
+		case len(r.text) > MaxLine:
+			return nil, errTooLong
+		case err == nil, err == io.EOF && len(r.text) > 0:
+			return r.text, nil
+		case err != bufio.ErrBufferFull:
+			return nil, err
 		}
 	}
-	if err != nil && err != io.EOF {
-		return nil, err
-	}
-	return long, nil
 }
 
 // decode reads the JSON form of a line. It accepts numbers and booleans that
@@ -319,33 +302,32 @@ func (r *Reader) decode(data []byte) (*line, error) {
 	if err == nil {
 		return l, nil
 	}
-	if corrected := correctTypes(data); corrected != nil {
-		l = new(line)
-		if json.Unmarshal(corrected, l) == nil {
-			return l, nil
-		}
+	l = new(line)
+	if json.Unmarshal(correctTypes(data, field{}), l) == nil {
+		return l, nil
 	}
 	return nil, fmt.Errorf("not a JSON object of the trace format: %w", r.explain(data, err))
 }
 
-// timeOf returns the time of a line, which must not be earlier than that of the
+// readTime sets the time of rec, which must not be earlier than that of the
 // previous line.
-func (r *Reader) timeOf(l *line) (instant, error) {
+func (r *Reader) readTime(rec *Record, l *line) error {
 	if l.At == nil {
-		return instant{}, errors.New("at is missing")
+		return errors.New("at is missing")
 	}
-	at := instant{*l.At, l.Nanos}
+	rec.At = *l.At
+	rec.Nanos = l.Nanos
 	switch {
-	case at.ns < 0 || at.ns >= int64(time.Millisecond):
-		return at, fmt.Errorf("ns is %d, not within a millisecond", at.ns)
-	case at.before(r.lastTime):
-		return at, fmt.Errorf("at is %d, earlier than the line before (%d); "+
+	case rec.Nanos < 0 || rec.Nanos >= int64(time.Millisecond):
+		return fmt.Errorf("ns is %d, not within a millisecond", rec.Nanos)
+	case !isInRange(rec.At):
+		return fmt.Errorf("at is %d, out of range for milliseconds", rec.At)
+	case rec.Time().Before(r.lastTime):
+		return fmt.Errorf("at is %d, earlier than the line before (%d); "+
 			"if these are several recordings in one file, give them as several",
-			at.ms, r.lastTime.ms)
-	case !isInRange(at.ms):
-		return at, fmt.Errorf("at is %d, out of range for milliseconds", at.ms)
+			rec.At, r.lastTime.UnixMilli())
 	}
-	return at, nil
+	return nil
 }
 
 // parse returns the Record for a line.
@@ -362,12 +344,9 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 	if l.Type == "" {
 		return nil, errors.New("type is missing")
 	}
-	at, err := r.timeOf(l)
-	if err != nil {
+	if err := r.readTime(rec, l); err != nil {
 		return nil, err
 	}
-	rec.At = at.ms
-	rec.Nanos = at.ns
 	switch l.Type {
 	case "publish", "drop", "publish-result", "publish-error":
 		err = readPublish(rec, l)
@@ -387,7 +366,7 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", shorten(l.Type), err)
 	}
-	r.lastTime = at
+	r.lastTime = rec.Time()
 	r.begun = true
 	r.linesSeen++
 	return rec, nil
@@ -443,7 +422,7 @@ func (r *Reader) config(l *Config) error {
 	r.countMissing(&r.missingInside)
 	r.linesExpected = l.Lines
 	if r.begun && l.Started != r.started {
-		r.lastTime = beginning
+		r.lastTime = time.Time{}
 	}
 	r.started = l.Started
 	r.begun = true
@@ -511,12 +490,7 @@ func readObserved(l *line) (*Observed, error) {
 }
 
 // shorten limits a text of a trace that an error quotes.
-func shorten(s string) string {
-	if len(s) > 80 {
-		return strings.ToValidUTF8(s[:80], "") + "…"
-	}
-	return s
-}
+func shorten(s string) string { return words.Cut(s, 80) }
 
 // event returns the event of a line.
 func (r *Reader) event(l *line) (push.Event, error) {
@@ -541,7 +515,10 @@ func (r *Reader) sessionBegin(l *line) (push.Event, error) {
 	if l.Session == "" {
 		return nil, errors.New("session is missing")
 	}
-	j, err := parseJID(l.JID)
+	if l.JID == "" {
+		return nil, errors.New("jid: the JID is empty")
+	}
+	j, err := addr.Parse(l.JID)
 	if err != nil {
 		return nil, fmt.Errorf("jid: %w", err)
 	}
@@ -696,19 +673,11 @@ func parseKey(service, node string) (push.Key, error) {
 	if k := (push.Key{Service: service, Node: node}); k.IsWebPush() {
 		return k, nil // the service is an origin, not a JID
 	}
-	j, err := parseJID(service)
+	j, err := addr.Parse(service)
 	if err != nil {
 		return push.Key{}, fmt.Errorf("service: %w", err)
 	}
 	return push.Key{Service: j, Node: node}, nil
-}
-
-// parseJID returns a JID in prepared form.
-func parseJID(s string) (string, error) {
-	if s == "" {
-		return "", errors.New("the JID is empty")
-	}
-	return addr.Parse(s)
 }
 
 // bareJID returns the bare JID in a field of a line, in prepared form.
@@ -716,7 +685,7 @@ func bareJID(field, s string) (string, error) {
 	if s == "" {
 		return "", fmt.Errorf("%s is missing", field)
 	}
-	j, err := parseJID(s)
+	j, err := addr.Parse(s)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", field, err)
 	}
@@ -838,10 +807,8 @@ type seenStanzas struct {
 	byID map[seenID]push.Stanza
 	// latestAccount maps each stanza ID to the account that used it last.
 	latestAccount map[string]string
-	// order is a ring buffer of the keys of byID. The oldest key has the index
-	// oldest.
-	order  []seenID
-	oldest int
+	// order contains the keys of byID, oldest first.
+	order []seenID
 }
 
 // seenID identifies a stanza. Stanza IDs are only unique within an account.
@@ -870,13 +837,11 @@ func (s *seenStanzas) add(k seenID, st push.Stanza) {
 	if len(st.Body) > maxSeenBodyBytes {
 		st.Body = strings.Clone(words.Prefix(st.Body, maxSeenBodyBytes))
 	}
-	if len(s.order) < maxSeenStanzas {
-		s.order = append(s.order, k)
-	} else {
-		s.remove(s.order[s.oldest])
-		s.order[s.oldest] = k
-		s.oldest = (s.oldest + 1) % maxSeenStanzas
+	if len(s.order) == maxSeenStanzas {
+		s.remove(s.order[0])
+		s.order = s.order[1:]
 	}
+	s.order = append(s.order, k)
 	s.byID[k] = st
 	s.latestAccount[k.id] = k.account
 }
@@ -891,36 +856,19 @@ func (s *seenStanzas) remove(k seenID) {
 // objectReader reads a JSON array of objects, or objects that span several
 // lines. It returns each object on a line of its own.
 type objectReader struct {
-	in      *objectLimiter
+	in      *limiter
 	dec     *json.Decoder
 	array   bool         // whether the input is an array
-	opened  bool         // set when the start of the array was read
 	count   int          // number of the current object, from 1
 	objects bytes.Buffer // lines that Read has not returned yet
 	err     error        // error to return when objects is empty
 }
 
-// objectLimiter is a reader that returns errTooLong if an object is too long.
-type objectLimiter struct {
-	r         *bufio.Reader
-	remaining int // number of bytes that can still be read for this object
-}
-
 var errTooLong = fmt.Errorf("longer than %d MiB", MaxLine>>20)
 
-func (l *objectLimiter) Read(p []byte) (int, error) {
-	if l.remaining <= 0 {
-		return 0, errTooLong
-	}
-	n, err := l.r.Read(p[:min(len(p), l.remaining)])
-	l.remaining -= n
-	return n, err
-}
-
 func newObjectReader(r *bufio.Reader, array bool) *objectReader {
-	v := &objectReader{in: &objectLimiter{r, 2 * MaxLine}, array: array}
-	v.dec = json.NewDecoder(v.in)
-	return v
+	in := &limiter{r: r, err: errTooLong}
+	return &objectReader{in: in, dec: json.NewDecoder(in), array: array}
 }
 
 func (v *objectReader) Read(p []byte) (int, error) {
@@ -939,11 +887,10 @@ func (v *objectReader) Read(p []byte) (int, error) {
 func (v *objectReader) next() error {
 	v.count++
 	v.in.remaining = 2 * MaxLine
-	if v.array && !v.opened {
+	if v.array && v.count == 1 {
 		if _, err := v.dec.Token(); err != nil {
 			return &Error{1, errors.New("not JSON")}
 		}
-		v.opened = true
 	}
 	if v.array && !v.dec.More() {
 		if _, err := v.dec.Token(); err != nil {
@@ -982,125 +929,70 @@ func withoutText(err error) error {
 
 var (
 	// integerFields contains the fields of a line whose values are integers.
-	integerFields = wordSet(`at ns number count unread try events started enabled
+	integerFields = strings.Fields(`at ns number count unread try events started enabled
 		errors refusals failing succeeded disabled match lines after`)
 	// booleanFields contains the fields of a line whose values are booleans.
-	booleanFields = wordSet(`held archived notify missing important away
+	booleanFields = strings.Fields(`held archived notify missing important away
 		superseded hibernated extended`)
 	// policyTexts contains the fields of a policy whose values are text. All
 	// other fields of a policy are integers or booleans.
-	policyTexts = wordSet("stand_in contact")
+	policyTexts = strings.Fields("stand_in contact")
 )
-
-func wordSet(s string) map[string]bool {
-	m := make(map[string]bool)
-	for _, w := range strings.Fields(s) {
-		m[w] = true
-	}
-	return m
-}
-
-// correctTypes corrects the types of values in a line. It replaces integers
-// written as text ("1000") or with a fraction (1000.0), and booleans written as
-// text. Everything else, including the order of fields, stays the same. If
-// there is nothing to correct, it returns nil.
-func correctTypes(data []byte) []byte {
-	c := corrector{data: data, dec: json.NewDecoder(bytes.NewReader(data))}
-	c.dec.UseNumber()
-	// An error ends the corrections. The caller finds it again.
-	_ = c.value(field{}, 0)
-	if c.copied == 0 {
-		return nil
-	}
-	return append(c.out, data[c.copied:]...)
-}
-
-// corrector implements correctTypes.
-type corrector struct {
-	data   []byte
-	dec    *json.Decoder // reads data
-	out    []byte        // the result so far
-	copied int           // number of bytes of data that out replaces
-}
 
 // field describes the field of an object to which a value belongs.
 type field struct {
 	name     string
 	inPolicy bool
+	depth    int // number of objects and arrays around the value
 }
 
-// maxDepth limits the nesting of a line, as package json does.
-const maxDepth = 10000
+// maxDepth is the depth below which no field needs a correction.
+const maxDepth = 8
 
-// value corrects the next value, with all values inside it.
-func (c *corrector) value(f field, depth int) error {
-	if depth > maxDepth {
-		return errors.New("nested too deeply")
+// correctTypes corrects the types in data, which is the value of f. It replaces
+// integers written as text ("1000") or with a fraction (1000.0), and booleans
+// written as text. Publish options stay as they are, because they are texts and
+// have an order.
+func correctTypes(data json.RawMessage, f field) json.RawMessage {
+	if f.depth > maxDepth || f.name == "options" {
+		return data
 	}
-	from := int(c.dec.InputOffset())
-	token, err := c.dec.Token()
-	if err != nil {
-		return err
+	f.depth++
+	var object map[string]json.RawMessage
+	var array []json.RawMessage
+	switch {
+	case json.Unmarshal(data, &object) == nil:
+		for name, value := range object {
+			object[name] = correctTypes(value, field{name, f.name == "policy", f.depth})
+		}
+		data, _ = json.Marshal(object)
+	case json.Unmarshal(data, &array) == nil:
+		for i, value := range array {
+			array[i] = correctTypes(value, f)
+		}
+		data, _ = json.Marshal(array)
+	default:
+		data = f.correct(data)
 	}
-	switch token := token.(type) {
-	case json.Delim:
-		return c.elements(f, token == '{', depth+1)
-	case string:
-		c.replace(from, f.correct(token, true))
-	case json.Number:
-		c.replace(from, f.correct(token.String(), false))
-	}
-	return nil
+	return data
 }
 
-// elements corrects the rest of an array or object, which is the value of f.
-func (c *corrector) elements(f field, isObject bool, depth int) error {
-	for c.dec.More() {
-		inner := f
-		if isObject {
-			key, err := c.dec.Token()
-			if err != nil {
-				return err
-			}
-			inner.name, _ = key.(string)
-			inner.inPolicy = f.name == "policy"
-		}
-		if err := c.value(inner, depth); err != nil {
-			return err
+// correct is like correctTypes, for a text or a number.
+func (f field) correct(data []byte) []byte {
+	text := string(data)
+	_ = json.Unmarshal(data, &text) // a number stays as it is written
+	isSetting := f.inPolicy && !slices.Contains(policyTexts, f.name)
+	if isSetting || slices.Contains(integerFields, f.name) {
+		if whole, ok := wholeNumber(text); ok {
+			return []byte(whole)
 		}
 	}
-	_, err := c.dec.Token() // the closing bracket
-	return err
-}
-
-// replace replaces the last token with text, unless text is empty. The previous
-// token has ended at the offset from.
-func (c *corrector) replace(from int, text string) {
-	if text == "" {
-		return
-	}
-	end := int(c.dec.InputOffset())
-	token := bytes.TrimLeft(c.data[from:end], " \t\r\n:,")
-	c.out = append(c.out, c.data[c.copied:end-len(token)]...)
-	c.out = append(c.out, text...)
-	c.copied = end
-}
-
-// correct returns the JSON that should stand for a text or a number in the
-// field, or "" if the value needs no correction.
-func (f field) correct(value string, quoted bool) string {
-	isSetting := f.inPolicy && !policyTexts[f.name]
-	if isSetting || integerFields[f.name] {
-		if whole, ok := wholeNumber(value); ok && (quoted || whole != value) {
-			return whole
+	if isSetting || slices.Contains(booleanFields, f.name) {
+		if lower := strings.ToLower(text); lower == "true" || lower == "false" {
+			return []byte(lower)
 		}
 	}
-	if isSetting || booleanFields[f.name] {
-		if lower := strings.ToLower(value); lower == "true" || lower == "false" {
-			return lower
-		}
-	}
-	return ""
+	return data
 }
 
 // wholeNumber returns s as a JSON integer. If s is not an integer, it returns

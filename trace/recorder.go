@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"math"
 	"os"
@@ -711,26 +712,12 @@ func (f *files) removeOldFiles() {
 		return
 	}
 	f.oldFilesRemoved = true
-	all, err := os.ReadDir(f.recorder.cfg.Dir) // sorted by name
-	if err != nil {
-		return
-	}
-	var older, later []string // later contains the names after that of the current file
-	for _, file := range all {
-		name := file.Name()
-		if ours, _ := filepath.Match("push-*.jsonl*", name); !ours {
-			continue
-		}
-		if name > f.fileName {
-			later = append(later, name)
-		} else {
-			older = append(older, name)
-		}
-	}
+	names, _ := fs.Glob(os.DirFS(f.recorder.cfg.Dir), "push-*.jsonl*") // sorted
 	// The current file is the newest. If others have later names, the system
 	// clock was set back since they were written.
-	older = append(later, older...)
-	for _, name := range older[:max(len(older)-keep, 0)] {
+	later := slices.Index(names, f.fileName) + 1
+	names = slices.Concat(names[later:], names[:later])
+	for _, name := range names[:max(len(names)-keep, 0)] {
 		os.Remove(filepath.Join(f.recorder.cfg.Dir, name))
 	}
 }

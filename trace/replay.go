@@ -191,7 +191,7 @@ func (r *Replay) Step(rec *Record) error {
 	}
 	now := rec.Time()
 	if !r.begun {
-		if err := r.beginWithoutConfig(rec, now); err != nil {
+		if err := r.beginWithoutConfig(rec); err != nil {
 			return err
 		}
 	}
@@ -235,15 +235,6 @@ func (rec *Record) account() string {
 		return rec.Dropped.User
 	}
 	return ""
-}
-
-// earlier returns the earlier of two times. The zero time stands for never.
-// Package push has the same function, which is too small to export.
-func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
-		return b
-	}
-	return a
 }
 
 // configure applies a config line. If the line shows that the server was
@@ -391,11 +382,11 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 }
 
 // addFlight records that the publish of r.lastSent has no reply yet.
-func (r *Replay) addFlight(a *account, now, deadline time.Time) {
+func (r *Replay) addFlight(a *account, now, replyDeadline time.Time) {
 	if a.flights == nil {
 		a.flights = make(map[push.Key]*flight)
 	}
-	a.flights[r.lastSent.Key] = &flight{r.lastSent, now, deadline}
+	a.flights[r.lastSent.Key] = &flight{r.lastSent, now, replyDeadline}
 }
 
 // publishDue publishes the notifications of an account that are due, and sets
@@ -421,7 +412,7 @@ func (r *Replay) publishDue(a *account, now time.Time) {
 func (r *Replay) setDeadline(a *account) {
 	next := a.Next()
 	for _, f := range a.flights {
-		next = earlier(next, f.replyDeadline)
+		next = deadline.Earlier(next, f.replyDeadline)
 	}
 	r.queue.Set(&a.node, next)
 }
@@ -547,25 +538,15 @@ func (rec *Record) inRecordingOnly() bool {
 
 // beginWithoutConfig starts a trace without a config line, or one whose first
 // lines are missing.
-func (r *Replay) beginWithoutConfig(rec *Record, now time.Time) error {
-	r.begun = true
+func (r *Replay) beginWithoutConfig(rec *Record) error {
+	c := &Config{Started: rec.At}
+	if rec.inRecordingOnly() {
+		c.Replies = "recorded"
+	}
+	err := r.configure(c)
+	r.started = 0 // any later config line begins another recording
 	r.startMissing = rec.inRecordingOnly()
-	if r.startMissing {
-		r.replies = recordedPublishes
-	}
-	if r.changePolicy != nil {
-		p := *r.policy
-		r.changePolicy(&p)
-		if err := p.Validate(); err != nil {
-			return fmt.Errorf("policy: %w", err)
-		}
-		r.policy = &p
-		r.replies = alwaysAccepted
-	}
-	if r.observer.Started != nil {
-		r.observer.Started(now, "", *r.policy)
-	}
-	return nil
+	return err
 }
 
 // addMissingState adds registrations and sessions to an account if the first
@@ -711,7 +692,7 @@ func (a *account) markComplete(k push.Key) {
 func (r *Replay) catchUp(a *account, now time.Time) {
 	var last time.Time
 	for {
-		at := earlier(a.Next(), a.pruneAt)
+		at := deadline.Earlier(a.Next(), a.pruneAt)
 		if !at.After(last) || at.After(now) {
 			return
 		}
@@ -770,7 +751,7 @@ func (a *account) schedulePrune(now time.Time) {
 		a.pruneAt = time.Time{}
 		return
 	}
-	a.pruneAt = earlier(a.pruneAt, a.NextPrune(now))
+	a.pruneAt = deadline.Earlier(a.pruneAt, a.NextPrune(now))
 }
 
 // canNotify reports whether events of this type can cause a notification. The

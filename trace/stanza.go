@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
@@ -17,7 +18,7 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 	var x xmlWriter
 	switch {
 	case st.Kind == push.KindMessage && st.Content == push.ContentSent:
-		own, _, _ := strings.Cut(st.From, "/")
+		own := addr.Bare(st.From)
 		x.open("message", "xmlns", "jabber:client", "from", address(own), "to", address(own))
 		x.open("sent", "xmlns", "urn:xmpp:carbons:2")
 		x.open("forwarded", "xmlns", "urn:xmpp:forward:0")
@@ -34,7 +35,7 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 		x.close("r")
 	}
 	s := stanza{
-		ID:       validText(st.ID),
+		ID:       st.ID,
 		XML:      new(x.b.String()),
 		Held:     st.Held,
 		Archived: st.Archived,
@@ -181,7 +182,7 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 	if st.NoStore {
 		x.empty("no-store", "xmlns", "urn:xmpp:hints")
 	}
-	room, _, _ := strings.Cut(st.From, "/")
+	room := addr.Bare(st.From)
 	if st.History {
 		x.history(st, content, room)
 	}

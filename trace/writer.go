@@ -3,7 +3,6 @@ package trace
 import (
 	"bytes"
 	"encoding/json"
-	"encoding/xml"
 	"fmt"
 	"hash/maphash"
 	"slices"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -142,14 +142,14 @@ func (w *Writer) addFields(l *written, ev push.Event) {
 	case push.AckDelayed:
 		l.Queue = w.queue(e.Stanzas)
 	case push.Acknowledged:
-		l.IDs = validTexts(e.IDs)
+		l.IDs = e.IDs
 	case push.SessionPresence:
 		l.Away = e.Away
 		l.Dnd = e.DoNotDisturb
 	case push.Displayed:
 		l.Session = e.Session
 		l.Chat = e.Chat
-		l.UpTo = validText(e.UpTo)
+		l.UpTo = e.UpTo
 	case push.ChatChanged:
 		l.Chat = e.Chat
 	case push.HibernationStart:
@@ -166,7 +166,7 @@ func (w *Writer) addFields(l *written, ev push.Event) {
 		l.Stanza = w.stanza(&e.Stanza)
 	case push.RoomMessage:
 		l.Stanza = w.stanza(&e.Stanza)
-		l.Joined = validTexts(e.Joined)
+		l.Joined = e.Joined
 	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	case push.Groupchat:
 		l.Stanza = w.stanza(&e.Stanza)
@@ -217,18 +217,6 @@ func isReadableRequest(k push.Key) bool {
 	return isReadableKey(k) || k.Service == "" && k.IsPush2()
 }
 
-// validText returns s with U+FFFD instead of invalid UTF-8.
-func validText(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
-
-// validTexts returns a copy of list in which each text is valid UTF-8.
-func validTexts(list []string) []string {
-	list = slices.Clone(list)
-	for i := range list {
-		list[i] = validText(list[i])
-	}
-	return list
-}
-
 // fullJID returns the JID of a session, or account if j is invalid or belongs
 // to another account.
 func fullJID(j, account string) string {
@@ -265,7 +253,7 @@ func (w *Writer) Reply(at time.Time, account string, k push.Key, r push.Reply,
 		Type:      "publish-result",
 		Outcome:   outcome,
 		NotBefore: millis(r.NotBefore),
-		Error:     validText(r.Detail),
+		Error:     r.Detail,
 	}
 	for i, accepted := range r.Accepted {
 		if accepted {
@@ -327,7 +315,7 @@ func (w *Writer) account(at time.Time, st *push.AccountStatus, order claimOrder)
 		ss := sessionState{
 			Session:      s.ID,
 			Client:       s.Client,
-			Resource:     validText(s.Resource),
+			Resource:     s.Resource,
 			Away:         s.Away,
 			Dnd:          s.DoNotDisturb,
 			sessionFlags: sessionFlags{s.Superseded, s.Hibernated, s.Extended},
@@ -438,9 +426,7 @@ func (w *Writer) body(s string) string {
 		}
 		return strings.Repeat("x", min(n, 2048))
 	}
-	var b strings.Builder
-	xml.EscapeText(&b, []byte(s))
-	return b.String()
+	return string(stanzaxml.AppendEscaped(nil, s))
 }
 
 // isReadable reports whether a Reader accepts the JID s.
