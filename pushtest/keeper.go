@@ -60,29 +60,28 @@ func (t *keeperTest) keep(name string, state []byte) {
 	}
 }
 
-// kept returns the stored state of the subtest's accounts, by name.
-func (t *keeperTest) kept() map[string][]byte {
+// own yields the name and the stored state of each of the subtest's accounts.
+func (t *keeperTest) own(yield func(name string, state []byte) bool) {
 	t.Helper()
-	all := map[string][]byte{}
 	for k, err := range t.Kept(context.Background()) {
 		if err != nil {
 			t.Fatalf("Kept: %v", err)
 		}
-		name, ok := strings.CutSuffix(k.Account, t.suffix)
-		if !ok {
-			continue
+		if name, ok := strings.CutSuffix(k.Account, t.suffix); ok && !yield(name, k.State) {
+			return
 		}
-		if _, twice := all[name]; twice {
-			t.Errorf("Kept returns %q twice", k.Account)
-		}
-		all[name] = k.State
 	}
-	return all
 }
 
 func (t *keeperTest) want(want map[string][]byte) {
 	t.Helper()
-	got := t.kept()
+	got := map[string][]byte{}
+	for name, state := range t.own {
+		if _, twice := got[name]; twice {
+			t.Errorf("Kept returns %q twice", t.account(name))
+		}
+		got[name] = state
+	}
 	for name, state := range want {
 		if s, ok := got[name]; !ok {
 			t.Errorf("there is no state of %q", name)
@@ -162,14 +161,7 @@ func keptMeanwhile(t *keeperTest) {
 	}
 	seen := 0
 	want := map[string][]byte{}
-	for k, err := range t.Kept(context.Background()) {
-		if err != nil {
-			t.Fatal(err)
-		}
-		name, ok := strings.CutSuffix(k.Account, t.suffix)
-		if !ok {
-			continue
-		}
+	for name := range t.own {
 		var state []byte
 		seen++
 		if seen%2 == 0 {
@@ -189,10 +181,7 @@ func keptStopped(t *keeperTest) {
 		t.keep(fmt.Sprint("user", i), []byte("state"))
 	}
 	for range 50 { // a Keeper that leaks connections would run out of them
-		for _, err := range t.Kept(context.Background()) {
-			if err != nil {
-				t.Fatal(err)
-			}
+		for range t.own {
 			break
 		}
 	}
@@ -204,7 +193,7 @@ func keptIsCopied(t *keeperTest) {
 	given := []byte("state")
 	t.keep("romeo", given)
 	copy(given, "spoil")
-	for _, state := range t.kept() {
+	for _, state := range t.own {
 		copy(state, "SPOIL")
 	}
 	t.want(map[string][]byte{"romeo": []byte("state")})

@@ -70,9 +70,8 @@ func Publisher(
 		{"no goroutines are left when contexts end", publishLeaks},
 	} {
 		runSubtest(t, c.name, func(t testing.TB) {
-			p := &publisherTest{TB: t}
+			p := &publisherTest{TB: t, answer: accept}
 			p.Publisher = newPublisher(t, p.serve)
-			p.answer = accept
 			c.test(p)
 		})
 	}
@@ -176,6 +175,14 @@ func (p *publisherTest) publish(what string, n *push.Notification) error {
 	return p.end(what, p.start(ctx, n))
 }
 
+// wantSuccess publishes n, and reports an error if that fails.
+func (p *publisherTest) wantSuccess(what string, n *push.Notification) {
+	p.Helper()
+	if err := p.publish(what, n); err != nil {
+		p.Errorf("%s: %v", what, err)
+	}
+}
+
 // wantReply publishes n, and checks what the result means.
 func (p *publisherTest) wantReply(what string, n *push.Notification, want push.Reply) {
 	p.Helper()
@@ -195,16 +202,12 @@ func (p *publisherTest) wantNoReply(what string, err error) {
 }
 
 func publishAccepted(p *publisherTest) {
-	if err := p.publish("a result with a payload", testNotification("n1")); err != nil {
-		p.Errorf("a result with a payload: %v", err)
-	}
+	p.wantSuccess("a result with a payload", testNotification("n1"))
 	p.answerWith(func(iq *element.Element) [][]byte {
 		const result = `<iq type="result" from="%s" to="%s" id="%s"/>`
 		return [][]byte{fmt.Appendf(nil, result, Service, Host, iq.Get("id"))}
 	})
-	if err := p.publish("an empty result", testNotification("n1")); err != nil {
-		p.Errorf("an empty result: %v", err)
-	}
+	p.wantSuccess("an empty result", testNotification("n1"))
 	if n := len(p.sent()); n != 2 {
 		p.Errorf("%d IQs were sent for two publishes", n)
 	}
@@ -299,9 +302,7 @@ func (p *publisherTest) wantDocument(what string, n *push.Notification) {
 	p.Helper()
 	want := *n
 	before := len(p.sent())
-	if err := p.publish(what, n); err != nil {
-		p.Errorf("%s: %v", what, err)
-	}
+	p.wantSuccess(what, n)
 	got := p.sent()[before:]
 	if len(got) != 1 {
 		p.Fatalf("%s: %d IQs were sent", what, len(got))
@@ -320,20 +321,7 @@ func publishDocument(p *publisherTest) {
 	n.Sender = "romeo@example.net/orchard"
 	n.Body = "Wherefore art thou?"
 	p.wantDocument("with sender and body", n)
-	for what, options := range map[string][]push.Field{
-		"an empty form":          {},
-		"a field without values": {{Var: "a"}},
-		"an empty value":         {{Var: "a", Values: []string{""}}},
-		"several values": {{
-			Var: "a", Type: "list-multi", Values: []string{"2", "", "1", "2"},
-		}},
-		"a field without a name": {{Type: "fixed", Values: []string{"text"}}},
-		"the same name twice": {
-			{Var: "b", Values: []string{"1"}}, {Var: "a"}, {Var: "b", Values: []string{"2"}},
-		},
-		"no FORM_TYPE":             {{Var: "secret", Values: []string{"s"}}},
-		"types that are not known": {{Var: "a", Type: "no-such-type", Values: []string{"1"}}},
-	} {
+	for what, options := range someOptions() {
 		n := testNotification("n1")
 		n.Options = options
 		p.wantDocument("options: "+what, n)
@@ -384,9 +372,7 @@ func publishSilence(p *publisherTest) {
 	cancel()
 
 	p.answerWith(keepSilent)
-	ctx, cancel = context.WithTimeout(context.Background(), silenceTime)
-	defer cancel()
-	p.wantNoReply("a deadline", p.end("a deadline", p.start(ctx, testNotification("n1"))))
+	p.publishUnanswered("a deadline")
 }
 
 func publishDone(p *publisherTest) {
@@ -396,9 +382,7 @@ func publishDone(p *publisherTest) {
 	const what = "a context that is done"
 	p.wantNoReply(what, p.end(what, p.start(ctx, testNotification("n1"))))
 	p.answerWith(accept)
-	if err := p.publish("after it", testNotification("n1")); err != nil {
-		p.Errorf("the next publish: %v", err)
-	}
+	p.wantSuccess("the next publish", testNotification("n1"))
 }
 
 func publishStranger(p *publisherTest) {
@@ -440,38 +424,32 @@ func publishOtherID(p *publisherTest) {
 		id := iq.Get("id")
 		var all [][]byte
 		for _, id := range []string{"", "1", strings.ToUpper(id) + "x", id + " ", id[1:], id + id} {
-			all = append(
-				all, replyFrom(Service, id, Host, ""),
-				replyFrom(Service, id, Host, errorPayload("cancel", "gone", "")),
-			)
+			all = append(all,
+				replyFrom(Service, id, Host, ""), replyFrom(Service, id, Host, goneError))
 		}
 		return append(all,
 			[]byte(`<iq type="result" from="`+Service+`" to="`+Host+`"/>`),
 			[]byte(`<message type="error" from="`+Service+`" to="`+Host+`" id="`+id+`">`+
-				errorPayload("cancel", "gone", "")+`</message>`))
+				goneError+`</message>`))
 	})
 	p.publishUnanswered("a reply with another ID")
 	p.answerWith(func(iq *element.Element) [][]byte {
-		other := replyFrom(Service, "1", Host, errorPayload("cancel", "gone", ""))
+		other := replyFrom(Service, "1", Host, goneError)
 		return [][]byte{other, reply(iq, "")}
 	})
-	if err := p.publish("after another", testNotification("n1")); err != nil {
-		p.Errorf("a reply with another ID before the right one: %v", err)
-	}
+	p.wantSuccess("a reply with another ID before the right one", testNotification("n1"))
 }
 
 func publishLate(p *publisherTest) {
 	var late [][]byte
 	p.answerWith(func(iq *element.Element) [][]byte {
-		late = append(late, reply(iq, errorPayload("cancel", "gone", "")))
+		late = append(late, reply(iq, goneError))
 		return nil
 	})
 	p.publishUnanswered("silence")
 	p.answerWith(func(iq *element.Element) [][]byte { return append(late, reply(iq, "")) })
 	for range 2 {
-		if err := p.publish("a late reply to another", testNotification("n1")); err != nil {
-			p.Errorf("a late reply to another publish: %v", err)
-		}
+		p.wantSuccess("a late reply to another publish", testNotification("n1"))
 	}
 }
 
@@ -527,11 +505,7 @@ func publishMany(p *publisherTest) {
 	results := make([]error, n)
 	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 	defer cancel()
-	var wg sync.WaitGroup
-	for i := range n {
-		wg.Go(func() { results[i] = <-p.start(ctx, testNotification(fmt.Sprint("n", i))) })
-	}
-	wg.Wait()
+	atOnce(n, func(i int) { results[i] = <-p.start(ctx, testNotification(fmt.Sprint("n", i))) })
 	want := make(map[string]push.Reply)
 	got := p.sent()
 	for i, iq := range got {
@@ -574,9 +548,7 @@ func publishLeaks(p *publisherTest) {
 		cancel()
 	}
 	p.answerWith(accept)
-	if err := p.publish("the last", testNotification("n1")); err != nil {
-		p.Errorf("after %d publishes whose contexts ended: %v", n, err)
-	}
+	p.wantSuccess(fmt.Sprintf("after %d publishes whose contexts ended", n), testNotification("n1"))
 	for deadline := time.Now().Add(maxWait / 4); ; time.Sleep(20 * time.Millisecond) {
 		after := runtime.NumGoroutine()
 		if after <= before+2 {

@@ -1,6 +1,7 @@
 package pushtest
 
 import (
+	"bytes"
 	"fmt"
 	"testing"
 
@@ -32,9 +33,8 @@ func Push2Publisher(
 		{"errors from other addresses are ignored", push2Strangers},
 	} {
 		runSubtest(t, c.name, func(t testing.TB) {
-			p := &publisherTest{TB: t}
+			p := &publisherTest{TB: t, answer: keepSilent}
 			p.Publisher = newPublisher(t, p.serve)
-			p.answer = keepSilent
 			c.test(p)
 		})
 	}
@@ -67,9 +67,7 @@ func errorMessage(from, id, payload string) []byte {
 func (p *publisherTest) wantMessages(what string, n *push.Notification, want int) {
 	p.Helper()
 	before := len(p.sent())
-	if err := p.publish(what, n); err != nil {
-		p.Errorf("%s: %v", what, err)
-	}
+	p.wantSuccess(what, n)
 	got := p.sent()[before:]
 	ids := map[string]bool{}
 	for _, m := range got {
@@ -125,35 +123,25 @@ func push2Split(p *publisherTest) {
 		if sent < 3 {
 			return nil
 		}
-		return [][]byte{errorMessage(Service, m.Get("id"), errorPayload("cancel", "gone", ""))}
+		return [][]byte{errorMessage(Service, m.Get("id"), goneError)}
 	})
 	p.wantReply("an error to the last of three", notification2("a", "b", "c"),
 		push.Reply{Type: "cancel", Condition: "gone"})
 }
 
 func push2Strangers(p *publisherTest) {
-	gone := errorPayload("cancel", "gone", "")
-	for what, reply := range map[string]func(id string) []byte{
-		"an error from elsewhere": func(id string) []byte {
-			return errorMessage("evil.example", id, gone)
-		},
-		"an error from a resource": func(id string) []byte {
-			return errorMessage(Service+"/x", id, gone)
-		},
-		"an error to another": func(id string) []byte {
-			return errorMessage(Service, id+"x", gone)
-		},
-		"an error without an ID": func(string) []byte {
-			return errorMessage(Service, "", gone)
-		},
-		"an error that is an IQ": func(id string) []byte {
-			return replyFrom(Service, id, Host, gone)
-		},
-		"a result that is an IQ": func(id string) []byte {
-			return replyFrom(Service, id, Host, "")
-		},
+	// In these stanzas, {id} stands for the ID of the notification.
+	for what, reply := range map[string][]byte{
+		"an error from elsewhere":  errorMessage("evil.example", "{id}", goneError),
+		"an error from a resource": errorMessage(Service+"/x", "{id}", goneError),
+		"an error to another":      errorMessage(Service, "{id}x", goneError),
+		"an error without an ID":   errorMessage(Service, "", goneError),
+		"an error that is an IQ":   replyFrom(Service, "{id}", Host, goneError),
+		"a result that is an IQ":   replyFrom(Service, "{id}", Host, ""),
 	} {
-		p.answerWith(func(m *element.Element) [][]byte { return [][]byte{reply(m.Get("id"))} })
+		p.answerWith(func(m *element.Element) [][]byte {
+			return [][]byte{bytes.Replace(reply, []byte("{id}"), escape(m.Get("id")), 1)}
+		})
 		err := p.publish(what, notification2())
 		if err != nil && push.ReplyOf(err) != (push.Reply{Missing: true}) {
 			p.Errorf("%s was accepted: %v", what, err)

@@ -2,7 +2,6 @@ package pushtest
 
 import (
 	"bytes"
-	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
@@ -95,14 +94,13 @@ func formatStanza(name, typ, from, id, to, payload string) []byte {
 		name, typ, escape(from), escape(id), escape(to), payload)
 }
 
-func escape(s string) string {
-	var b strings.Builder
-	xml.EscapeText(&b, []byte(s))
-	return b.String()
-}
+func escape(s string) []byte { return element.Escape(nil, s) }
 
 // errorPayload returns the payload of an error reply.
 func errorPayload(typ, condition, more string) string {
 	return `<error type="` + typ + `"><` + condition +
 		` xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/>` + more + `</error>`
 }
+
+// goneError is the payload of an error that disables a registration.
+var goneError = errorPayload("cancel", "gone", "")

@@ -112,6 +112,11 @@ func (t *storeTest) registration(
 	}
 }
 
+// device returns a registration of Romeo at Service.
+func (t *storeTest) device(node string, offset time.Duration) push.Registration {
+	return t.registration("romeo", Service, node, offset)
+}
+
 // enable enables r. It returns the keys of the registrations that were removed
 // because of the limit, in order. No other goroutine may change the account
 // during the call.
@@ -178,7 +183,7 @@ func (t *storeTest) update(r push.Registration, u push.Update) push.Registration
 // updates enables a registration, and checks its Health after each update.
 func (t *storeTest) updates(updates ...push.Update) {
 	t.Helper()
-	r := t.registration("romeo", "push.example.net", "n1", 0)
+	r := t.device("n1", 0)
 	t.enable(r, 5)
 	for _, u := range updates {
 		r = t.update(r, u)
@@ -232,18 +237,10 @@ func describe(rs []push.Registration) string {
 	return s
 }
 
-func unknownAccount(t *storeTest) {
-	rs, err := t.List(context.Background(), t.account("nobody"))
-	if err != nil {
-		t.Errorf("List of an unknown account is not an error, but returned %v", err)
-	}
-	if len(rs) != 0 {
-		t.Errorf("List of an unknown account returned %s", describe(rs))
-	}
-}
+func unknownAccount(t *storeTest) { t.want("nobody") }
 
 func enableStores(t *storeTest) {
-	r := t.registration("romeo", "push.example.net", "n1", 0)
+	r := t.device("n1", 0)
 	t.wantKeys("evicted", t.enable(r, 5))
 	t.want("romeo", r)
 
@@ -259,9 +256,10 @@ func enableStores(t *storeTest) {
 	t.want("romeo", r, whole, bare)
 }
 
-func optionsVerbatim(t *storeTest) {
-	long := strings.Repeat("0123456789abcdef", 4<<10)
-	cases := map[string][]push.Field{
+// someOptions returns publish options that a Store and a Publisher must not
+// change, by their descriptions.
+func someOptions() map[string][]push.Field {
+	return map[string][]push.Field{
 		"no form":                nil,
 		"an empty form":          {},
 		"a field without values": {{Var: "a"}},
@@ -295,11 +293,16 @@ func optionsVerbatim(t *storeTest) {
 		"what looks like a number": {
 			{Var: "1", Values: []string{"007", "1e5", "true", "null", "NaN"}},
 		},
-		"a long value": {{Var: "a", Values: []string{long}}},
 	}
+}
+
+func optionsVerbatim(t *storeTest) {
+	long := strings.Repeat("0123456789abcdef", 4<<10)
+	cases := someOptions()
+	cases["a long value"] = []push.Field{{Var: "a", Values: []string{long}}}
 	var all []push.Registration
 	for name, options := range cases {
-		r := t.registration("romeo", "push.example.net", name, 0)
+		r := t.device(name, 0)
 		r.Options = options
 		t.enable(r, 0)
 		all = append(all, r)
@@ -310,9 +313,7 @@ func optionsVerbatim(t *storeTest) {
 func wishesWhole(t *storeTest) {
 	var all []push.Registration
 	for i, w := range someWishes() {
-		r := t.registration(
-			"romeo", "push.example.net", fmt.Sprint("n", i), time.Duration(i)*time.Second,
-		)
+		r := t.device(fmt.Sprint("n", i), time.Duration(i)*time.Second)
 		r.Wishes = w
 		if i%3 == 0 {
 			r.Options = nil
@@ -370,6 +371,7 @@ func enableEnrolls(t *storeTest) {
 	worked := push.Update{Succeeded: baseTime.Add(time.Second)}
 	failed := push.Update{Errors: 3, Refusals: 2, Failing: baseTime.Add(time.Minute)}
 	gone := push.Update{Errors: 1, Disabled: baseTime.Add(time.Minute), Cause: "gone"}
+	var all []push.Registration
 	for name, c := range map[string]struct {
 		updates []push.Update
 		again   func(*push.Registration)
@@ -402,66 +404,47 @@ func enableEnrolls(t *storeTest) {
 		"a health of its own, from a migration": {[]push.Update{worked, failed},
 			func(r *push.Registration) { r.Health.Refusals = 7 }},
 	} {
-		old := t.registration("romeo", "push.example.net", name, 0)
+		old := t.device(name, 0)
 		t.enable(old, 0)
 		for _, u := range c.updates {
 			old = t.update(old, u)
 		}
-		r := t.registration("romeo", "push.example.net", name, 0)
+		r := t.device(name, 0)
 		c.again(&r)
 		stored, _, _ := push.Enroll([]push.Registration{old}, r, 0)
 		t.enable(r, 0)
 		t.acceptEnabled(&stored, r)
-		rs := t.list(r.Account)
-		i := slices.IndexFunc(rs, func(o push.Registration) bool { return o.Key == r.Key })
-		if i < 0 || !regtest.Same(rs[i], stored) {
-			t.Errorf("%s: stored are %s\n want %s",
-				name, describe(rs), describe([]push.Registration{stored}))
-		}
+		all = append(all, stored)
+		t.want("romeo", all...)
 	}
 }
 
 // enableInTurn creates two registrations, and enables the older one again. It
 // tests that the limit then removes the newer one, which was not enabled again.
 func enableInTurn(t *storeTest) {
-	a := t.registration("romeo", "push.example.net", "n1", 0)
-	b := t.registration("romeo", "push.example.net", "n2", time.Hour)
+	a := t.device("n1", 0)
+	b := t.device("n2", time.Hour)
 	t.enable(a, 2)
 	t.enable(b, 2)
 	a.Enabled = baseTime.Add(2 * time.Hour)
 	t.enable(a, 2)
 	t.want("romeo", a, b)
-	c := t.registration("romeo", "push.example.net", "n3", 3*time.Hour)
+	c := t.device("n3", 3*time.Hour)
 	t.wantKeys("evicted", t.enable(c, 2), b.Key)
 }
 
+// enableReturnsBefore relies on the method enable, which checks the result.
 func enableReturnsBefore(t *storeTest) {
-	a := t.registration("romeo", "push.example.net", "n1", 0)
-	b := t.registration("romeo", "push.example.net", "n2", time.Hour)
-	for i, c := range []struct {
-		r     push.Registration
-		limit int
-		want  []push.Registration
-	}{
-		{a, 5, nil},
-		{a, 5, []push.Registration{a}},
-		{b, 1, []push.Registration{a}},
-		{b, 1, []push.Registration{b}},
-		{a, 1, []push.Registration{b}}, // a is older than b, so it is removed
-		{b, 5, []push.Registration{b}},
-	} {
-		before, err := t.Enable(context.Background(), c.r, c.limit)
-		if err != nil || !slices.EqualFunc(before, c.want, regtest.Same) {
-			t.Fatalf("enable %d returned %s, %v\n want %s",
-				i+1, describe(before), err, describe(c.want))
-		}
-	}
-	b = t.update(b, push.Update{Errors: 2})
-	before, err := t.Enable(context.Background(), a, 5)
-	if err != nil || len(before) != 1 || !regtest.Same(before[0], b) {
-		t.Fatalf("Enable returned %s, %v\n want %s",
-			describe(before), err, describe([]push.Registration{b}))
-	}
+	a := t.device("n1", 0)
+	b := t.device("n2", time.Hour)
+	t.enable(a, 5)
+	t.enable(a, 5)
+	t.wantKeys("evicted", t.enable(b, 1), a.Key)
+	t.enable(b, 1)
+	t.wantKeys("evicted", t.enable(a, 1), a.Key) // a is older than b
+	t.enable(b, 5)
+	t.want("romeo", t.update(b, push.Update{Errors: 2}))
+	t.enable(a, 5)
 }
 
 func keysApart(t *storeTest) {
@@ -480,7 +463,7 @@ func keysApart(t *storeTest) {
 }
 
 func accountsApart(t *storeTest) {
-	romeo := t.registration("romeo", "push.example.net", "n1", 0)
+	romeo := t.device("n1", 0)
 	upper := t.registration("Romeo", "push.example.net", "n1", time.Second)
 	juliet := t.registration("juliet", "push.example.net", "n1", time.Minute)
 	for _, r := range []push.Registration{romeo, upper, juliet} {
@@ -543,18 +526,18 @@ func limitEvictsSeveral(t *storeTest) {
 	var all []push.Registration
 	for i := range 6 {
 		offset := time.Duration(i) * time.Hour
-		r := t.registration("romeo", "push.example.net", fmt.Sprint("n", i), offset)
+		r := t.device(fmt.Sprint("n", i), offset)
 		t.enable(r, 0)
 		all = append(all, r)
 	}
 	t.update(all[4], push.Update{Disabled: baseTime, Cause: "gone"})
-	r := t.registration("romeo", "push.example.net", "new", 10*time.Hour)
+	r := t.device("new", 10*time.Hour)
 	t.wantKeys("evicted", t.enable(r, 3), all[4].Key, all[0].Key, all[1].Key, all[2].Key)
 	t.want("romeo", all[3], all[5], r)
 
 	// If the clock was set back, the new registration is the oldest and is
 	// removed.
-	early := t.registration("romeo", "push.example.net", "early", -time.Hour)
+	early := t.device("early", -time.Hour)
 	t.wantKeys("evicted", t.enable(early, 3), early.Key)
 	t.want("romeo", all[3], all[5], r)
 }
@@ -576,7 +559,7 @@ func noLimit(t *storeTest) {
 	var all []push.Registration
 	for i := range 40 {
 		offset := time.Duration(i) * time.Second
-		r := t.registration("romeo", "push.example.net", fmt.Sprint(i), offset)
+		r := t.device(fmt.Sprint(i), offset)
 		limit := -(i % 2) // 0 or -1
 		t.wantKeys("evicted", t.enable(r, limit))
 		all = append(all, r)
@@ -666,7 +649,7 @@ func removes(t *storeTest) {
 }
 
 func removeUnknown(t *storeTest) {
-	r := t.registration("romeo", "push.example.net", "n1", 0)
+	r := t.device("n1", 0)
 	t.enable(r, 5)
 	for _, k := range []push.Key{{Service: r.Service, Node: "n2"},
 		{Service: "other.example", Node: r.Node}, {Service: "other.example"}} {
@@ -681,7 +664,7 @@ func removeUnknown(t *storeTest) {
 }
 
 func updateUnknown(t *storeTest) {
-	r := t.registration("romeo", "push.example.net", "n1", 0)
+	r := t.device("n1", 0)
 	t.enable(r, 5)
 	check := func(what, account string, k push.Key, u push.Update) {
 		t.Helper()
@@ -705,8 +688,8 @@ func updateUnknown(t *storeTest) {
 }
 
 func updateLeavesRest(t *storeTest) {
-	a := t.registration("romeo", "push.example.net", "n1", 0)
-	b := t.registration("romeo", "push.example.net", "n2", 0)
+	a := t.device("n1", 0)
+	b := t.device("n2", 0)
 	c := t.registration("juliet", "push.example.net", "n1", 0)
 	for _, r := range []push.Registration{a, b, c} {
 		t.enable(r, 5)
@@ -735,19 +718,17 @@ func overwrite(rs ...push.Registration) {
 }
 
 func argumentsAreCopied(t *storeTest) {
-	t.enable(t.registration("romeo", "push.example.net", "n1", 0), 5)
-	given := t.registration("romeo", "push.example.net", "n2", 0)
+	a := t.device("n1", 0)
+	t.enable(a, 5)
+	given := t.device("n2", 0)
 	t.enable(given, 5)
 	overwrite(given)
-	t.want(
-		"romeo", t.registration("romeo", "push.example.net", "n1", 0),
-		t.registration("romeo", "push.example.net", "n2", 0),
-	)
+	t.want("romeo", a, t.device("n2", 0))
 }
 
 func resultsAreCopies(t *storeTest) {
-	a := t.registration("romeo", "push.example.net", "n1", 0)
-	b := t.registration("romeo", "push.example.net", "n2", 0)
+	a := t.device("n1", 0)
+	b := t.device("n2", 0)
 	t.enable(a, 5)
 	t.enable(b, 5)
 	for range 3 { // the first call can fill a cache that answers the second
@@ -764,14 +745,12 @@ func resultsAreCopies(t *storeTest) {
 		t.Errorf("appending to one registration's options changed another's: %s", describe(rs))
 	}
 	for range 2 { // the first call adds a registration, and the second one repeats it
-		before, err := t.Enable(
-			context.Background(), t.registration("romeo", "push.example.net", "n3", time.Hour), 5,
-		)
+		before, err := t.Enable(context.Background(), t.device("n3", time.Hour), 5)
 		if err != nil {
 			t.Fatal(err)
 		}
 		overwrite(before...)
-		t.want("romeo", a, b, t.registration("romeo", "push.example.net", "n3", time.Hour))
+		t.want("romeo", a, b, t.device("n3", time.Hour))
 	}
 }
 
@@ -786,7 +765,7 @@ func checkCanceled(t testing.TB, method string, err error) {
 func contextDone(t *storeTest) {
 	done, cancel := context.WithCancel(context.Background())
 	cancel()
-	old := t.registration("romeo", "push.example.net", "n1", 0)
+	old := t.device("n1", 0)
 	t.enable(old, 5)
 
 	rs, err := t.List(done, old.Account)
@@ -795,7 +774,7 @@ func contextDone(t *storeTest) {
 		t.Errorf("List returned no error, but %s", describe(rs))
 	}
 
-	r := t.registration("romeo", "push.example.net", "n2", time.Hour)
+	r := t.device("n2", time.Hour)
 	want := []push.Registration{old}
 	_, err = t.Enable(done, r, 5)
 	checkCanceled(t, "Enable", err)
@@ -921,8 +900,8 @@ func atOnce(n int, f func(i int)) {
 }
 
 func concurrentUpdates(t *storeTest) {
-	a := t.registration("romeo", "push.example.net", "n1", 0)
-	b := t.registration("romeo", "push.example.net", "n2", 0)
+	a := t.device("n1", 0)
+	b := t.device("n2", 0)
 	t.enable(a, 5)
 	t.enable(b, 5)
 	const goroutines, each = 8, 10
@@ -944,17 +923,11 @@ func concurrentUpdates(t *storeTest) {
 
 func concurrentEnables(t *storeTest) {
 	const goroutines, each, limit = 8, 10, 3
-	var (
-		mu      sync.Mutex
-		befores [][]push.Registration
-		all     []push.Registration
-	)
+	all := make([]push.Registration, goroutines*each)
+	befores := make([][]push.Registration, len(all))
 	atOnce(goroutines, func(g int) {
-		for i := range each {
-			r := t.registration(
-				"romeo", "push.example.net", fmt.Sprint(g, "-", i),
-				time.Duration(i*goroutines+g)*time.Second,
-			)
+		for i := g; i < len(all); i += goroutines {
+			r := t.device(fmt.Sprint(i), time.Duration(i)*time.Second)
 			before, err := t.Enable(context.Background(), r, limit)
 			if err != nil {
 				t.Errorf("Enable: %v", err)
@@ -964,12 +937,13 @@ func concurrentEnables(t *storeTest) {
 			if err != nil || len(rs) > limit {
 				t.Errorf("List: %v, and %d registrations at a limit of %d", err, len(rs), limit)
 			}
-			mu.Lock()
-			all = append(all, r)
-			befores = append(befores, before)
-			mu.Unlock()
+			all[i] = r
+			befores[i] = before
 		}
 	})
+	if t.Failed() {
+		return
+	}
 	// Each call of Enable must begin with the state that another call has left,
 	// and the last call must leave the final state. Otherwise the effect of a
 	// call was lost, or another call saw only a part of it.
@@ -1022,7 +996,7 @@ func concurrentRemoves(t *storeTest) {
 	}
 	atOnce(goroutines, func(g int) {
 		for i := range each {
-			r := t.registration("romeo", "push.example.net", fmt.Sprint(g, "-", i), 0)
+			r := t.device(fmt.Sprint(g, "-", i), 0)
 			if _, err := t.Enable(context.Background(), r, 0); err != nil {
 				t.Errorf("Enable: %v", err)
 			}
