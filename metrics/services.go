@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/deadline"
 )
 
 // This file chooses the push services that get a label of their own, and
@@ -306,9 +307,7 @@ func (s *Services) Now(now time.Time, engine []push.ServiceStatus, w *Waiting) m
 		change(service, func(n *Service) {
 			n.Waiting += one.Waiting
 			n.Accounts += one.Accounts
-			if n.Since.IsZero() || one.Since.Before(n.Since) {
-				n.Since = one.Since
-			}
+			n.Since = deadline.Earlier(n.Since, one.Since)
 		})
 	}
 	s.failedMu.Lock()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/late"
 )
 
@@ -251,8 +252,6 @@ func (t *tally) add(k device, since time.Time) {
 // addAge is like add, but only changes the age of the oldest notification.
 func (t *tally) addAge(k device, since time.Time) {
 	s := t.services[k.key.Service]
-	if s.Since.IsZero() || since.Before(s.Since) {
-		s.Since = since
-	}
+	s.Since = deadline.Earlier(s.Since, since)
 	t.services[k.key.Service] = s
 }

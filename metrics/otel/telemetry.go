@@ -33,7 +33,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -41,7 +40,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/metrics"
 	"github.com/xmpp-push/push/metrics/internal/table"
 )
@@ -71,7 +69,7 @@ type Telemetry struct {
 	// byEvent and byVerdict cache attributes, because the Engine waits while
 	// its Observer creates them.
 	byEvent   map[string][]metric.AddOption
-	byVerdict [rules * reasons]atomic.Pointer[[]metric.AddOption]
+	byVerdict table.Verdicts[[]metric.AddOption]
 
 	mu sync.Mutex
 	// causes contains the spans of the last maxCauses events that caused a
@@ -93,24 +91,17 @@ type Engine interface {
 	Services() []push.ServiceStatus
 }
 
-// rules and reasons are the dimensions of Telemetry.byVerdict. Rules and
-// reasons with higher numbers are not cached.
-const rules, reasons = 32, 128
-
 // New returns a Telemetry for one Engine. It returns an error if an instrument
 // cannot be created.
 func New(cfg Config) (*Telemetry, error) {
-	if cfg.MaxServices == 0 {
-		cfg.MaxServices = 20
-	}
 	t := &Telemetry{
 		cfg:     cfg,
 		causes:  make(map[uint64]trace.SpanContext),
 		flights: make(map[flight]trace.Span),
 		parents: make(map[string][]parent),
 	}
-	t.sources.Services.Listed = addr.PreparedAll(cfg.Services)
-	t.sources.Services.Max = max(cfg.MaxServices, 0)
+	t.sources.NameServices(cfg.Services, cfg.MaxServices)
+	t.byVerdict.New = withVerdict
 	if cfg.Meter == nil {
 		return t, nil
 	}
@@ -209,24 +200,8 @@ func record(h metric.Float64Histogram, d time.Duration, kv ...attribute.KeyValue
 	h.Record(background, d.Seconds(), metric.WithAttributeSet(attribute.NewSet(kv...)))
 }
 
-// verdictAttributes returns the attributes of a verdict. The index of byVerdict
-// does not contain notify, because notify depends on the reason.
-func (t *Telemetry) verdictAttributes(
-	notify bool, rule push.Rule, reason push.Reason,
-) []metric.AddOption {
-	if int(rule) >= rules || int(reason) >= reasons || notify != reason.Notifies() {
-		return withVerdict(notify, rule, reason)
-	}
-	cached := &t.byVerdict[int(rule)*reasons+int(reason)]
-	if o := cached.Load(); o != nil {
-		return *o
-	}
-	o := withVerdict(notify, rule, reason)
-	cached.Store(&o)
-	return o
-}
-
-// withVerdict is like Telemetry.verdictAttributes, without the cache.
+// withVerdict returns the options that give a count the attributes of a
+// verdict.
 func withVerdict(notify bool, rule push.Rule, reason push.Reason) []metric.AddOption {
 	return with(
 		attribute.Bool("push.notify", notify),
@@ -242,13 +217,7 @@ func (t *Telemetry) countDecided(
 	if took > 0 {
 		t.deciding.Record(background, took.Seconds())
 	}
-	for i := range d.Verdicts {
-		v := &d.Verdicts[i]
-		t.decisions.Add(background, 1, t.verdictAttributes(v.Notify, v.Rule, v.Reason)...)
-	}
-	if d.Reason != push.ReasonNone {
-		t.decisions.Add(background, 1, t.verdictAttributes(false, push.RuleNone, d.Reason)...)
-	}
+	t.byVerdict.Each(d, func(o []metric.AddOption) { t.decisions.Add(background, 1, o...) })
 	t.countEffects(&d.Effects)
 	t.sources.Waits.Decided(at, d)
 }

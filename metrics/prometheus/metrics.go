@@ -20,7 +20,6 @@ package pushprometheus
 import (
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -28,7 +27,6 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/metrics"
 	"github.com/xmpp-push/push/metrics/internal/table"
 	"github.com/xmpp-push/push/pushhttp"
@@ -75,7 +73,7 @@ type Metrics struct {
 	// byEvent and byVerdict cache counters, because the Engine waits while its
 	// Observer looks them up.
 	byEvent   map[string]prometheus.Counter
-	byVerdict [rules * reasons]atomic.Pointer[prometheus.Counter]
+	byVerdict table.Verdicts[prometheus.Counter]
 }
 
 // Engine returns the status of push services. A [push.Engine] implements it.
@@ -83,24 +81,17 @@ type Engine interface {
 	Services() []push.ServiceStatus
 }
 
-// rules and reasons are the dimensions of Metrics.byVerdict. Rules and reasons
-// with higher numbers are not cached.
-const rules, reasons = 32, 128
-
 // New returns Metrics for one Engine.
 func New(cfg Config) *Metrics {
 	if cfg.Namespace == "" {
 		cfg.Namespace = "push"
 	}
-	if cfg.MaxServices == 0 {
-		cfg.MaxServices = 20
-	}
 	m := &Metrics{
 		descs:   make(map[string]*prometheus.Desc),
 		byEvent: make(map[string]prometheus.Counter),
 	}
-	m.sources.Services.Listed = addr.PreparedAll(cfg.Services)
-	m.sources.Services.Max = max(cfg.MaxServices, 0)
+	m.sources.NameServices(cfg.Services, cfg.MaxServices)
+	m.byVerdict.New = m.verdictCounter
 	if !utf8.ValidString(cfg.Namespace) {
 		m.invalid = prometheus.NewInvalidDesc(
 			fmt.Errorf("pushprometheus: Config.Namespace %q is not valid UTF-8", cfg.Namespace))
@@ -198,13 +189,7 @@ func (m *Metrics) countDecided(
 	if took > 0 {
 		m.deciding.Observe(took.Seconds())
 	}
-	for i := range d.Verdicts {
-		v := &d.Verdicts[i]
-		m.verdictCounter(v.Notify, v.Rule, v.Reason).Inc()
-	}
-	if d.Reason != push.ReasonNone {
-		m.verdictCounter(false, push.RuleNone, d.Reason).Inc()
-	}
+	m.byVerdict.Each(d, prometheus.Counter.Inc)
 	m.effects(&d.Effects)
 	m.sources.Waits.Decided(at, d)
 }
@@ -242,25 +227,8 @@ func (m *Metrics) countReplied(
 	}
 }
 
-// verdictCounter returns the counter of a verdict. The index of byVerdict does
-// not contain notify, because notify depends on the reason.
+// verdictCounter returns the counter of a verdict.
 func (m *Metrics) verdictCounter(
-	notify bool, rule push.Rule, reason push.Reason,
-) prometheus.Counter {
-	if int(rule) >= rules || int(reason) >= reasons || notify != reason.Notifies() {
-		return m.lookUpVerdict(notify, rule, reason)
-	}
-	cached := &m.byVerdict[int(rule)*reasons+int(reason)]
-	if c := cached.Load(); c != nil {
-		return *c
-	}
-	c := m.lookUpVerdict(notify, rule, reason)
-	cached.Store(&c)
-	return c
-}
-
-// lookUpVerdict is like verdictCounter, without the cache.
-func (m *Metrics) lookUpVerdict(
 	notify bool, rule push.Rule, reason push.Reason,
 ) prometheus.Counter {
 	label := "no"

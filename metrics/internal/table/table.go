@@ -4,6 +4,7 @@
 package table
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/metrics"
 	"github.com/xmpp-push/push/pushhttp"
@@ -143,6 +145,41 @@ var (
 	}
 )
 
+// Verdicts caches a value for each kind of verdict, such as its counter. The
+// Engine waits for its Observer, and looking up labels is slow.
+type Verdicts[T any] struct {
+	// New returns the value for a verdict that is not in the cache.
+	New func(notify bool, rule push.Rule, reason push.Reason) T
+	// cache has no index for notify, because notify depends on the reason.
+	cache [rules][reasons]atomic.Pointer[T]
+}
+
+// Rules and reasons with higher numbers than these are not cached.
+const rules, reasons = 32, 128
+
+// Each calls count with the value for each verdict of d. A decision about the
+// whole event counts as one verdict.
+func (c *Verdicts[T]) Each(d *push.Decision, count func(T)) {
+	for i := range d.Verdicts {
+		v := &d.Verdicts[i]
+		count(c.get(v.Notify, v.Rule, v.Reason))
+	}
+	if d.Reason != push.ReasonNone {
+		count(c.get(false, push.RuleNone, d.Reason))
+	}
+}
+
+func (c *Verdicts[T]) get(notify bool, rule push.Rule, reason push.Reason) T {
+	if rule >= rules || reason >= reasons || notify != reason.Notifies() {
+		return c.New(notify, rule, reason)
+	}
+	cached := &c.cache[rule][reason]
+	if cached.Load() == nil {
+		cached.Store(new(c.New(notify, rule, reason)))
+	}
+	return *cached.Load()
+}
+
 // Sources are what an exporter reads at each collection. It is safe for
 // simultaneous use.
 type Sources struct {
@@ -153,6 +190,13 @@ type Sources struct {
 	Recorder Source[Recorder]
 	History  Source[History]
 	Cluster  Source[Cluster]
+}
+
+// NameServices applies the fields Services and MaxServices of an exporter's
+// Config.
+func (s *Sources) NameServices(listed []string, limit int) {
+	s.Services.Listed = addr.PreparedAll(listed)
+	s.Services.Max = max(cmp.Or(limit, 20), 0)
 }
 
 // The exporters declare these interfaces too, for their documentation.
