@@ -250,7 +250,7 @@ func TestServices(t *testing.T) {
 				assert.Zero(w, w.dials())
 
 				assert.NoError(w, publish(l, service))
-				_, err = other.streamTo(w.Context(), home, nil)
+				_, err = other.streamTo(w.Context(), home, operator)
 				assert.ErrorContains(w, err, "not-authorized")
 			})
 		})

@@ -325,6 +325,9 @@ type user struct {
 	purpose purpose
 }
 
+// operator is the user of pings. The limits of accounts do not apply to it.
+var operator = user{purpose: forPing}
+
 // usage is what a user has used in the current period.
 type usage struct {
 	domains  int

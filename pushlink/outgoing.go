@@ -304,11 +304,11 @@ type peer struct {
 }
 
 // streamTo returns the stream to a domain, and opens it if necessary. A new
-// domain counts against u. For the operator's calls, u is nil, and neither that
-// limit nor the backoff applies.
+// domain counts against u. For the operator, neither that limit nor the backoff
+// applies.
 //
 // The error wraps push.ErrUnsendable or push.ErrNotReached.
-func (l *Link) streamTo(ctx context.Context, domain string, u *user) (*outgoing, error) {
+func (l *Link) streamTo(ctx context.Context, domain string, u user) (*outgoing, error) {
 	if err := l.checkDomain(domain); err != nil {
 		return nil, notReached(err)
 	}
@@ -336,37 +336,29 @@ func notReached(cause error) error {
 func (l *Link) stillConnecting(p *peer) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	cause := p.failure
-	if cause == nil {
-		cause = errSlow
-	}
-	return fmt.Errorf("still connecting: %w", cause)
+	return fmt.Errorf("still connecting: %w", cmp.Or(p.failure, errSlow))
 }
 
 // attempt returns the current attempt to open a stream, or starts one. The
 // attempt does not depend on the caller, so a later publish can use its result.
-func (l *Link) attempt(domain string, u *user) (*outgoing, error) {
+func (l *Link) attempt(domain string, u user) (*outgoing, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ctx.Err() != nil {
 		return nil, notReached(errClosed)
 	}
-	account := ""
-	if u != nil {
-		account = u.account
-	}
 	p := l.peers[domain]
 	if p == nil {
-		if u != nil && !spend(&l.usageOf(*u).domains, 1, maxNewDomains) {
+		if u != operator && !spend(&l.usageOf(u).domains, 1, maxNewDomains) {
 			return nil, errDomains
 		}
-		p = l.addPeer(domain, account)
+		p = l.addPeer(domain, u.account)
 	}
-	if p.account != account {
+	if p.account != u.account {
 		p.account = ""
 	}
 	p.used = time.Now()
-	if p.needsAttempt(u == nil) {
+	if p.needsAttempt(u == operator) {
 		o := newOutgoing(p)
 		p.out = o
 		l.running.Go(func() { l.run(o) })

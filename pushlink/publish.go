@@ -121,7 +121,6 @@ func sendPublish(ctx context.Context, to string, stanza []byte) error {
 func (l *Link) Check(ctx context.Context, service string) error {
 	ctx, cancel := context.WithTimeout(orBackground(ctx), requestTimeout)
 	defer cancel()
-	operator := user{purpose: forPing}
 	return l.exchange(ctx, operator, service, func(ctx context.Context, c *call) error {
 		reply, err := c.ping(ctx, addr.Spelled(service))
 		if err != nil {
@@ -211,11 +210,7 @@ func (l *Link) exchange(
 func (l *Link) makeCall(
 	ctx context.Context, u user, domain string, f func(context.Context, *call) error,
 ) error {
-	limited := &u
-	if u.purpose == forPing {
-		limited = nil
-	}
-	o, err := l.streamTo(ctx, domain, limited)
+	o, err := l.streamTo(ctx, domain, u)
 	if err != nil {
 		return err
 	}

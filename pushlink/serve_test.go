@@ -279,12 +279,12 @@ func TestStrangersLogins(t *testing.T) {
 		t.Run(title, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				l, r := w.home(), w.remote(service)
-				oldest := must(r.streamTo(w.Context(), home, nil)).stream
+				oldest := must(r.streamTo(w.Context(), home, operator)).stream
 				for _, domain := range c.peers {
 					_ = publish(l, domain)
 				}
 				addStreams(l, maxAuthenticated-1, c.identity)
-				newest := must(w.remote("new.example.net").streamTo(w.Context(), home, nil)).stream
+				newest := must(w.remote("new.example.net").streamTo(w.Context(), home, operator)).stream
 				synctest.Wait()
 				assert.NoError(w, oldest.ctx.Err())
 				assert.NoError(w, newest.ctx.Err())

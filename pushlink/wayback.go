@@ -91,7 +91,7 @@ func (l *Link) probe(o *outgoing) {
 
 	ctx, cancel := context.WithTimeout(o.stream.ctx, probeTimeout)
 	defer cancel()
-	c := &call{link: l, out: o, user: user{purpose: forPing}}
+	c := &call{link: l, out: o, user: operator}
 	_, _ = c.ping(ctx, p.domain) // any reply counts, and not only this one
 	<-ctx.Done()
 

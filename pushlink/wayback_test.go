@@ -132,7 +132,7 @@ func TestWayBackClosesAndOpens(t *testing.T) {
 
 		firewall.Store(true)
 		r.answerWith(result)
-		must(r.streamTo(w.Context(), home, nil)).stream.close(nil)
+		must(r.streamTo(w.Context(), home, operator)).stream.close(nil)
 		wantCause(w, publish(l, service), unanswered, "does not answer")
 
 		// The way has worked, and this server's own port is open. So the Link

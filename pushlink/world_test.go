@@ -488,7 +488,7 @@ func (r *remote) logIn() *stream {
 
 // write sends XML to home, unless home cannot be reached.
 func (r *remote) write(xml string) {
-	if o, err := r.streamTo(r.ctx, home, nil); err == nil {
+	if o, err := r.streamTo(r.ctx, home, operator); err == nil {
 		writeString(o.stream, xml)
 	}
 }
