@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/go-kit/log/level"
 	"github.com/jackal-xmpp/stravaganza"
@@ -14,6 +13,7 @@ import (
 	"github.com/ortuman/jackal/pkg/router"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
 // This file sends publishes to push services, and handles the stanzas of
@@ -92,17 +92,12 @@ func parseIQ(xml []byte, from, to string) (*stravaganza.IQ, error) {
 // into the streams to components and other servers.
 func escape(e *stravaganza.PBElement) {
 	for _, a := range e.Attributes {
-		a.Value = escaper.Replace(a.Value)
+		a.Value = string(stanzaxml.AppendEscaped(nil, a.Value))
 	}
 	for _, c := range e.Elements {
 		escape(c)
 	}
 }
-
-var escaper = strings.NewReplacer(
-	"&", "&amp;", "<", "&lt;", ">", "&gt;", `'`, "&#39;", `"`, "&#34;",
-	"\t", "&#x9;", "\n", "&#xA;", "\r", "&#xD;",
-)
 
 // componentElement is called when an external component (XEP-0114) sent an
 // element.

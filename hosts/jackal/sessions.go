@@ -1,6 +1,7 @@
 package jackal
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
@@ -441,23 +442,17 @@ func (m *Module) startHibernation(s *session) {
 // sessions. So the module uses a timer for each session, and ends sessions in
 // the same way as jackal.
 func (m *Module) ResumeTimeout(id push.SessionID, timeout time.Duration, _ push.Reason) {
-	if timeout == 0 {
-		timeout = m.cfg.HibernateTime
-	}
 	m.sessions.mu.Lock()
 	defer m.sessions.mu.Unlock()
 	if s := m.sessions.byID[id]; s != nil && s.state == hibernated {
-		m.endAfter(s, timeout)
+		m.endAfter(s, cmp.Or(timeout, m.cfg.HibernateTime))
 	}
 }
 
 // MaxHibernateTime returns the value for HibernateTime in jackal's own
 // configuration. With this value, the module ends sessions before jackal does.
 func (m *Module) MaxHibernateTime() time.Duration {
-	resume := m.cfg.Push.Policy.MaxResume
-	if resume == 0 {
-		resume = 72 * time.Hour
-	}
+	resume := cmp.Or(m.cfg.Push.Policy.MaxResume, 72*time.Hour)
 	return max(m.cfg.HibernateTime, resume) + time.Minute
 }
 

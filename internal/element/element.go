@@ -48,9 +48,7 @@ func New(space, local string, pairs ...string) *Element {
 		e.Attr = make([]xml.Attr, 0, len(pairs)/2)
 	}
 	for i := 0; i+1 < len(pairs); i += 2 {
-		if pairs[i+1] != "" {
-			e.Set(pairs[i], pairs[i+1])
-		}
+		e.Set(pairs[i], pairs[i+1])
 	}
 	return e
 }
@@ -301,31 +299,11 @@ func escape(dst []byte, s string, value bool) []byte {
 	if escapedLen(s) == len(s) { // the usual case
 		return append(dst, s...)
 	}
-	for i := range len(s) {
-		switch c := s[i]; c {
-		case '&':
-			dst = append(dst, "&amp;"...)
-		case '<':
-			dst = append(dst, "&lt;"...)
-		case '>':
-			dst = append(dst, "&gt;"...)
-		case '\'':
-			dst = append(dst, "&apos;"...)
-		case '"':
-			dst = append(dst, "&quot;"...)
-		case '\r':
-			dst = append(dst, "&#xD;"...)
-		case '\n', '\t':
-			switch {
-			case !value:
-				dst = append(dst, c)
-			case c == '\n':
-				dst = append(dst, "&#xA;"...)
-			default:
-				dst = append(dst, "&#x9;"...)
-			}
-		default:
+	for _, c := range []byte(s) {
+		if references[c] == "" || !value && (c == '\n' || c == '\t') {
 			dst = append(dst, c)
+		} else {
+			dst = append(dst, references[c]...)
 		}
 	}
 	return dst
@@ -336,13 +314,16 @@ func escape(dst []byte, s string, value bool) []byte {
 func escapedLen(s string) int {
 	n := len(s)
 	for i := range len(s) {
-		n += int(extraBytes[s[i]])
+		n += max(len(references[s[i]])-1, 0)
 	}
 	return n
 }
 
-// extraBytes contains the number of bytes that escaping adds to each character.
-var extraBytes = [256]uint8{'<': 3, '>': 3, '&': 4, '\r': 4, '\n': 4, '\t': 4, '\'': 5, '"': 5}
+// references contains the replacement of each character that is escaped.
+var references = [256]string{
+	'&': "&amp;", '<': "&lt;", '>': "&gt;", '\'': "&apos;", '"': "&quot;",
+	'\r': "&#xD;", '\n': "&#xA;", '\t': "&#x9;",
+}
 
 // Form returns a data form (XEP-0004) with the given FORM_TYPE. pairs contains
 // the names and values of its other fields.

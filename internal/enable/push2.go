@@ -52,12 +52,17 @@ func (p *Payload) readPush2(r *stanzaxml.Reader) {
 // a text of more than limit bytes.
 func (p *Payload) readTrimmed(r *stanzaxml.Reader, name string, limit int) string {
 	s := strings.TrimSpace(p.readText(r, name, limit))
+	p.checkText(name, s, limit)
+	return s
+}
+
+// checkText refuses s unless it is text of at most limit bytes.
+func (p *Payload) checkText(name, s string, limit int) {
 	if len(s) > limit {
 		p.tooLarge("%s is longer than %d bytes", name, limit)
 	} else if stanzaxml.CheckText(s) != nil {
 		p.badRequest(name + " is not text")
 	}
-	return s
 }
 
 // readMatch reads a <match/>. Its <send/> elements say how to send the content

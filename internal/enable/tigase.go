@@ -37,11 +37,7 @@ func (p *Payload) readAttributes(r *stanzaxml.Reader) {
 		p.Wishes.Away = true
 	}
 	p.Wishes.Name = r.Attr("name")
-	if len(p.Wishes.Name) > wishes.MaxNameBytes {
-		p.tooLarge("name is longer than %d bytes", wishes.MaxNameBytes)
-	} else if stanzaxml.CheckText(p.Wishes.Name) != nil {
-		p.badRequest("name is not text")
-	}
+	p.checkText("name", p.Wishes.Name, wishes.MaxNameBytes)
 }
 
 // readExtension reads the options in a child of the <enable/>.
@@ -145,19 +141,12 @@ func (p *Payload) readEncryption(r *stanzaxml.Reader) {
 // decodeBase64 decodes both alphabets of base64 (RFC 4648 §4, §5), with or
 // without padding and line breaks.
 func decodeBase64(text string) ([]byte, error) {
-	text = strings.Map(func(r rune) rune {
-		switch r {
-		case ' ', '\t', '\r', '\n':
-			return -1
-		case '-':
-			return '+'
-		case '_':
-			return '/'
-		}
-		return r
-	}, text)
+	text = toStdBase64.Replace(text)
 	return base64.RawStdEncoding.Strict().DecodeString(strings.TrimRight(text, "="))
 }
+
+// toStdBase64 converts to the standard alphabet, and removes white space.
+var toStdBase64 = strings.NewReplacer("-", "+", "_", "/", " ", "", "\t", "", "\r", "", "\n", "")
 
 // finish sorts the lists of p.Wishes, and checks their total size.
 func (p *Payload) finish() {

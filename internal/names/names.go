@@ -37,15 +37,7 @@ func (m *Map[V]) Len() int { return len(m.values) }
 
 // All returns each name once. Names may be deleted during the iteration. All
 // can return a name after it was deleted.
-func (m *Map[V]) All() iter.Seq2[string, V] {
-	return func(yield func(string, V) bool) {
-		for name, v := range m.values {
-			if !yield(name, v) {
-				return
-			}
-		}
-	}
-}
+func (m *Map[V]) All() iter.Seq2[string, V] { return maps.All(m.values) }
 
 // Set stores v under a name. It does not copy the name. If the name is part of
 // a larger string, that string stays in memory.

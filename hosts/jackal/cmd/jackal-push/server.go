@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"slices"
 
 	kitlog "github.com/go-kit/log"
 	adminserver "github.com/ortuman/jackal/pkg/admin/server"
@@ -186,8 +187,8 @@ func (s *server) Start(ctx context.Context) error {
 // Stop stops the server's parts and returns the first error.
 func (s *server) Stop(ctx context.Context) error {
 	var first error
-	for i := len(s.parts) - 1; i >= 0; i-- {
-		if err := s.parts[i].Stop(ctx); err != nil && first == nil {
+	for _, p := range slices.Backward(s.parts) {
+		if err := p.Stop(ctx); err != nil && first == nil {
 			first = err
 		}
 	}
