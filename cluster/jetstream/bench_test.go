@@ -209,7 +209,9 @@ func BenchmarkEvents(b *testing.B) {
 				at := func(i int) taker { return nodes[i%servers] }
 				live(b, at)
 				for _, n := range callers {
-					b.Run(fmt.Sprint("callers=", n), func(b *testing.B) { measure(b, nodes, n, at) })
+					b.Run(fmt.Sprint("callers=", n), func(b *testing.B) {
+						measure(b, nodes, n, at)
+					})
 				}
 			})
 		}

@@ -33,8 +33,9 @@ type Config struct {
 	// Liveness and Store must be nil, because the cluster knows the sessions
 	// and stores the registrations. Contacts and Chats must be nil too, because
 	// all information for a decision must be in the log. Pass information about
-	// a chat with the event (push.Stanza.Info). All differences from an Engine
-	// are listed in https://github.com/xmpp-push/push/blob/main/docs/cluster.md.
+	// a chat with the event (push.Stanza.Info). The guide lists all differences
+	// from an Engine:
+	// https://github.com/xmpp-push/push/blob/main/docs/cluster.md
 	//
 	// To move registrations from an existing Store to the cluster, call Import
 	// once. Without Import, clients must enable push again.

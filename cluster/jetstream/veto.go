@@ -39,10 +39,11 @@ func (l *localPartition) queueVetted(ctx context.Context, ev push.Event,
 	queued := make(chan struct{})
 	previous, _ := n.vetting.Swap(account, queued)
 	n.unvetted.Add(1)
+	veto := func(r *push.Registration, st push.Stanza) string {
+		return n.dispatcher.VetoStanza(context.WithoutCancel(ctx), *r, st)
+	}
 	go func() {
-		vetoes := partition.Ask(ev, registrations, func(r *push.Registration, st push.Stanza) string {
-			return n.dispatcher.VetoStanza(context.WithoutCancel(ctx), *r, st)
-		})
+		vetoes := partition.Ask(ev, registrations, veto)
 		if previous != nil {
 			<-previous.(chan struct{})
 		}

@@ -78,5 +78,6 @@ func TestOwnerWithSlowVetoer(t *testing.T) {
 	handle(t, n, enable(juliet))
 	n.partitions[0].queueEvent(message("spam"), nil, false)
 	handle(t, n, enable(nurse))
-	assert.Eventually(t, func() bool { return veto.waiting.Load() > 0 }, time.Minute, time.Millisecond)
+	wasAsked := func() bool { return veto.waiting.Load() > 0 }
+	assert.Eventually(t, wasAsked, time.Minute, time.Millisecond)
 }

@@ -172,7 +172,8 @@ func TestDrainWithSlowReply(t *testing.T) {
 	for _, account := range []string{"slow@example.com", "quick@example.com", "last@example.com"} {
 		ref := Ref{account, julietsRegistration.Key}
 		refs = append(refs, ref)
-		st := push.Stanza{ID: "m1", From: "romeo@example.net/x", To: account, Class: push.ClassImportant}
+		st := fromRomeo("m1").Stanza
+		st.To = account
 		batch.Events = append(batch.Events,
 			push.PushEnable{Session: push.SessionID{Account: account}, Key: ref.Key},
 			push.ArchiveAdded{Account: account, Stanza: st})
