@@ -209,6 +209,10 @@ func TestMemoryAfterFaults(t *testing.T) {
 			leaveResidents(t, e)
 			pass(110 * time.Hour)
 		}
+		// The runtime keeps memory for the most goroutines that ever existed.
+		for range 3000 {
+			go time.Sleep(time.Second)
+		}
 		cycle()
 		before, sizes := heap(), parts(e)
 		cycle()
