@@ -179,7 +179,9 @@ func (r *registration) setHealth(h Health) {
 }
 
 // isDisabled reports whether errors have disabled the registration.
-func (r *registration) isDisabled() bool { return r.rare != nil && !r.rare.health.Disabled.IsZero() }
+func (r *registration) isDisabled() bool {
+	return r.rare != nil && !r.rare.health.Disabled.IsZero()
+}
 
 // isOff reports whether the registration is disabled, and its device has not
 // logged in since then.
@@ -384,7 +386,7 @@ func (a *Account) find(k Key) *registration {
 func (a *Account) put(n Registration) *registration {
 	i, ok := a.search(n.Key)
 	if !ok {
-		// Most registrations have one of a few services, so they share its name.
+		// There are only a few push services, so their names are shared.
 		k := Key{Service: unique.Make(n.Service).Value(), Node: n.Node}
 		a.regs = slices.Insert(a.regs, i, &registration{Key: k})
 	}
@@ -629,8 +631,8 @@ func (a *Account) Prune(now time.Time) bool {
 	a.ensurePolicy()
 	age := a.policy.RememberFor
 	// For some time after the end of a session, the host may raise other events
-	// for its unacknowledged stanzas. A contact's server may repeat a request at
-	// each login of the contact (Prosody).
+	// for its unacknowledged stanzas. A contact's server may repeat a request
+	// at each login of the contact (Prosody).
 	if len(a.sessions) > 0 || a.sessionJustEnded(now) || a.hasPendingRequest() {
 		age += a.policy.MaxResume
 	}

@@ -235,7 +235,7 @@ func (st *Stanza) invitedRoom() string {
 
 // hasPendingRequest reports whether a device was notified of a subscription
 // request that the user cannot have answered, because no session has ended
-// since. It is only called for an account without sessions.
+// since. The result means nothing while the account has a session.
 func (a *Account) hasPendingRequest() bool {
 	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
 		if n.sender != subscriptionRequest {

@@ -343,7 +343,8 @@ func (q *inquiry) recall(st *Stanza) earlierNotification {
 	entry := q.r.findNotified(hash)
 	if entry == nil {
 		if first := q.a.coveringCopy(st, q.r, q.f.Now); first != nil {
-			return earlierNotification{exists: true, ofCopy: true, noRepeat: first.Hash&noRepeat != 0}
+			has := first.Hash&noRepeat != 0
+			return earlierNotification{exists: true, ofCopy: true, noRepeat: has}
 		}
 		// Another stanza can have announced the same call.
 		return earlierNotification{exists: st.Details != nil && q.a.notifiedOfCall(st, q.r)}

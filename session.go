@@ -780,7 +780,7 @@ func (s *session) hasMovedFrom(r *registration) bool {
 
 // canStandIn reports whether r is a further registration of the device of s at
 // the same push service. The client ID is the evidence for that, unless another
-// session is bound to r: a device that was set up from a backup has the same ID.
+// session is bound to r: a device set up from a backup has the same ID.
 func (a *Account) canStandIn(r *registration, s *session) bool {
 	return s != nil && s.hasMovedFrom(r) && a.boundSession(r) == nil
 }

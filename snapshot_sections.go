@@ -441,8 +441,8 @@ func setCallEnded(batches []batch, ended bool) {
 	}
 }
 
-// codeCountFrom codes rareState.countFrom. Without this section, two errors within
-// an hour can both count against a registration.
+// codeCountFrom codes rareState.countFrom. Without this section, two errors
+// within an hour can both count against a registration.
 func codeCountFrom(c *codec, a *Account) {
 	for i, r := range a.regs {
 		if c.entry(i, r.rare != nil && r.rare.countFrom != 0) {
