@@ -77,6 +77,7 @@ func TestAccountMemoryIsBounded(t *testing.T) {
 	assert.Equal(t, registrationSizes{
 		Marks: 100, Memory: sizes(a).Memory, Parts: 1, Hashes: sizes(a).Hashes,
 	}, sizes(a))
+	//lint:ignore SA1019 The method has to keep working.
 	a.Abandon(ReasonClosed, &d.Effects)
 	a.Prune(newYear.Add(time.Hour))
 	assert.Zero(t, sizes(a))
@@ -164,6 +165,7 @@ func TestAccountNotified(t *testing.T) {
 	assert.Equal(t, []bool{false, true}, []bool{d.Verdicts[0].Notify, d.Verdicts[1].Notify})
 	assert.False(t, a.Idle(newYear.Add(10*time.Minute)),
 		"Idle() = true with a pending notification")
+	//lint:ignore SA1019 The method has to keep working.
 	a.Abandon(ReasonClosed, &d.Effects)
 	assert.Equal(t, 0, a.Status(newYear).Registrations[0].Unread)
 

@@ -550,6 +550,7 @@ func TestZeroAccountAndService(t *testing.T) {
 		a.Handle(Offline{Stanza: message("m1")}, Facts{Now: now}, nil)
 		assert.Empty(t, a.Due(now.Add(169*time.Hour), nil, nil))
 		a.Handle(Offline{Stanza: message("m2")}, Facts{Now: now}, nil)
+		//lint:ignore SA1019 The method has to keep working.
 		a.Abandon(ReasonClosed, nil)
 		assert.Empty(t, a.Due(now, nil, nil))
 		a.Load(nil, now, nil)

@@ -484,6 +484,7 @@ func FuzzSnapshot(f *testing.F) {
 				}
 			}
 		}
+		//lint:ignore SA1019 The method has to keep working.
 		b.Abandon(ReasonClosed, &e)
 		b.Prune(now)
 	})
@@ -615,6 +616,7 @@ func offlineCallStep(t *testing.T, action string) Offline {
 func TestSnapshotPressingCall(t *testing.T) {
 	a := NewAccount(juliet, nil, registered("n1"))
 	a.Handle(offlineCallStep(t, "propose"), Facts{Now: newYear}, nil)
+	//lint:ignore SA1019 The method has to keep working.
 	assert.True(t, restored(t, a, nil, newYear).Pressing(node("n1")))
 }
 

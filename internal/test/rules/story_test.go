@@ -314,6 +314,7 @@ func (s *story) happen(verb string, args []string) error {
 		s.sim.account(user).Flush(s.sim.now)
 	case "abandon":
 		a := s.sim.account(user)
+		//lint:ignore SA1019 The method has to keep working.
 		a.Abandon(ReasonClosed, &e)
 		s.sim.effects(a, &e)
 	case "prune":
