@@ -8,6 +8,7 @@ import (
 	"unique"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/seen"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -1023,7 +1024,7 @@ func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 		if !now.Before(at) {
 			return a.missingEvent(r, &oldest.Stanza), at
 		}
-		next = earlier(next, at)
+		next = deadline.Earlier(next, at)
 	}
 	return nil, next
 }
@@ -1170,7 +1171,7 @@ func (a *Account) status(r *registration) RegistrationStatus {
 		Registration: r.stored(a.name),
 		Unread:       int(r.unread),
 		InFlight:     p.inFlight(),
-		Since:        earlier(firstArrival(p.waiting).time(), firstArrival(p.flight).time()),
+		Since:        deadline.Earlier(firstArrival(p.waiting).time(), firstArrival(p.flight).time()),
 		Tries:        int(p.tries),
 	}
 	st.Options = cloneFields(r.Options)
@@ -1187,8 +1188,8 @@ func (a *Account) status(r *registration) RegistrationStatus {
 		// If the user does not want to be disturbed, the end of that is
 		// unknown. The time at which the stanzas expire is used instead.
 		expiry := lastExpiry(p.waiting, a.policy)
-		st.NextTry = earlier(p.readyAt(a.delayedUntil(r)), expiry)
-		st.Due = earlier(p.waitingDue().time(), expiry)
+		st.NextTry = deadline.Earlier(p.readyAt(a.delayedUntil(r)), expiry)
+		st.Due = deadline.Earlier(p.waitingDue().time(), expiry)
 	}
 	if len(p.flight) > 0 {
 		st.Due = p.flightDue().time()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/seen"
 )
 
@@ -63,7 +64,7 @@ func (a *Account) callStartTime(st *Stanza, now time.Time) time.Time {
 	}
 	if st.ID != "" && a.chats != nil {
 		if start := a.chats.findCall(a.hash(st.ID)); start != nil {
-			at = earlier(at, fromSeconds(start.at))
+			at = deadline.Earlier(at, fromSeconds(start.at))
 		}
 	}
 	return at

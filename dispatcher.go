@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/line"
 	"github.com/xmpp-push/push/internal/names"
@@ -340,7 +341,7 @@ func (d *Dispatcher) awaitSlot(a *attempt) (hasSlot, isBroken bool) {
 // startAttemptsAt calls startAttempts at the given time or earlier, unless the
 // time is zero. d.mu must be held.
 func (d *Dispatcher) startAttemptsAt(q *serviceQueue, at, now time.Time) {
-	if earlier(q.timerAt, at).Equal(q.timerAt) {
+	if deadline.Earlier(q.timerAt, at).Equal(q.timerAt) {
 		return
 	}
 	q.timerAt = at

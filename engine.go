@@ -695,17 +695,17 @@ func (s *shard) nextNumber() uint64 {
 // held.
 func (e *Engine) reschedule(en *entry) {
 	now := e.now()
-	next := earlier(en.Next(), en.overdueAt(now))
+	next := deadline.Earlier(en.Next(), en.overdueAt(now))
 	if e.keeper != nil {
 		e.cancelNeedlessWrite(en)
 		e.scheduleSnapshot(en, now)
-		next = earlier(next, en.stored.updateAt.time())
+		next = deadline.Earlier(next, en.stored.updateAt.time())
 	}
 	if en.held {
-		next = earlier(next, en.holdUntil.time())
+		next = deadline.Earlier(next, en.holdUntil.time())
 	}
 	if l := en.storeQueue; l != nil {
-		next = earlier(next, earlier(l.nextRead, l.nextWrite))
+		next = deadline.Earlier(next, deadline.Earlier(l.nextRead, l.nextWrite))
 		repeats := l.pausesReads() || l.writeFails > 0 && en.writeSlot != nil
 		if !l.isBusy() && !repeats {
 			en.storeQueue = nil
@@ -718,9 +718,9 @@ func (e *Engine) reschedule(en *entry) {
 		}
 		return
 	}
-	if at := earlier(en.pruneAt.time(), en.NextPrune(now)); !at.IsZero() {
+	if at := deadline.Earlier(en.pruneAt.time(), en.NextPrune(now)); !at.IsZero() {
 		en.pruneAt = toInstant(at)
-		next = earlier(next, at)
+		next = deadline.Earlier(next, at)
 	}
 	// If tick will process the account earlier anyway, keep that time. An
 	// unnecessary call of tick costs less than a change of the queue.

@@ -81,7 +81,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 		}
 	case StanzaQueued:
 		a.judge(ev, &f, d)
-	case ArchiveAdded, Offline, RoomMessage, Groupchat, Ping:
+	case ArchiveAdded, Offline, RoomMessage, Groupchat, Ping: // cause.read converts Groupchat
 		if a.canIgnore(ev) {
 			d.Reason = a.emptyReason()
 			return

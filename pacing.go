@@ -4,6 +4,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/xmpp-push/push/internal/deadline"
 )
 
 // This file determines when the notifications of a registration are sent.
@@ -18,16 +20,16 @@ func (a *Account) Next() time.Time {
 		if len(p.waiting) == 0 {
 			continue
 		}
-		next = earlier(next, firstExpiry(p.waiting, a.policy))
+		next = deadline.Earlier(next, firstExpiry(p.waiting, a.policy))
 		switch {
 		case p.overtakes():
-			next = earlier(next, p.overtakesAt(a.delayedUntil(r)).time())
+			next = deadline.Earlier(next, p.overtakesAt(a.delayedUntil(r)).time())
 		case p.canQueue() && share.admits(a, i):
-			next = earlier(next, p.readyAt(a.delayedUntil(r)))
+			next = deadline.Earlier(next, p.readyAt(a.delayedUntil(r)))
 		}
 	}
 	for _, s := range a.sessions {
-		next = earlier(next, s.wakeAt.time())
+		next = deadline.Earlier(next, s.wakeAt.time())
 	}
 	return next
 }
@@ -285,14 +287,6 @@ func lastExpiry(batches []batch, policy *Policy) time.Time {
 		}
 	}
 	return last.time()
-}
-
-// earlier returns the earlier of two times. A zero time means never.
-func earlier(t, u time.Time) time.Time {
-	if t.IsZero() || !u.IsZero() && u.Before(t) {
-		return u
-	}
-	return t
 }
 
 // This part contains the pacer of a registration, and its states.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/deadline"
 )
 
 // This file contains the sessions of an account, and how they are bound to
@@ -862,7 +863,7 @@ func (a *Account) Over(now time.Time) (session string, next time.Time) {
 		if !now.Before(at) {
 			return s.id, at
 		}
-		next = earlier(next, at)
+		next = deadline.Earlier(next, at)
 	}
 	return "", next
 }
