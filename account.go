@@ -36,10 +36,7 @@ type Account struct {
 	// name is the account's JID as the host writes it. Hooks, the Store and
 	// snapshots use this form. To compare the account with addresses in
 	// stanzas, use the method jid.
-	name string
-	// prepared is the prepared form of name, or nil if name is already in that
-	// form.
-	prepared *string
+	name     string
 	policy   *Policy
 	regs     []*registration // ordered by key
 	sessions []*session
@@ -49,13 +46,8 @@ type Account struct {
 	// Policy.RememberFor after lastRemembered.
 	lastRemembered instant
 	lastSessionEnd instant // when a session last ended, or zero
-	// removedInFlight contains a Drop for each registration that was removed
-	// while a publish was in flight. If the publish fails, the Drop is
-	// reported. Usually removedInFlight is nil.
-	removedInFlight *[]Drop
-	// closedBeforeLoad contains the sessions that began and ended before the
-	// registrations were read, for deviceLoggedIn. Usually it is nil.
-	closedBeforeLoad *[]*session
+	// rare is usually nil. The method rareFields reads it.
+	rare *rareAccount
 	// recent contains the latest stanzas that have caused notifications, and
 	// later stanzas of the same chats, oldest first.
 	recent []recentStanza
@@ -72,6 +64,36 @@ type Account struct {
 	chatChanges uint16
 	// loaded is set when the registrations have been read.
 	loaded bool
+}
+
+// rareAccount contains the fields that most accounts do not need.
+type rareAccount struct {
+	// prepared is the prepared form of Account.name, or empty if the name is
+	// already in that form.
+	prepared string
+	// removedInFlight contains a Drop for each registration that was removed
+	// while a publish was in flight. If the publish fails, the Drop is
+	// reported.
+	removedInFlight []Drop
+	// closedBeforeLoad contains the sessions that began and ended before the
+	// registrations were read, for deviceLoggedIn.
+	closedBeforeLoad []*session
+}
+
+// rareFields returns a copy of a.rare, or zero values.
+func (a *Account) rareFields() rareAccount {
+	if a.rare == nil {
+		return rareAccount{}
+	}
+	return *a.rare
+}
+
+// ensureRare returns a.rare, which it creates if necessary.
+func (a *Account) ensureRare() *rareAccount {
+	if a.rare == nil {
+		a.rare = new(rareAccount)
+	}
+	return a.rare
 }
 
 // registration is a Registration with the state that the rules need. A server
@@ -234,21 +256,21 @@ func NewAccount(name string, p *Policy, rs []Registration) *Account {
 // registrations is decided for the registrations that are known. If the
 // registrations are missing, the Decision has the reason ReasonStore. The event
 // can be passed to Handle again after Load. This does not notify anybody twice.
-func OpenAccount(name string, p *Policy) *Account { return openAccount(name, p.resolve()) }
+func OpenAccount(name string, p *Policy) *Account { return new(openAccount(name, p.resolve())) }
 
 // openAccount is OpenAccount for a policy that contains its defaults.
-func openAccount(name string, p *Policy) *Account {
-	a := &Account{name: name, policy: p}
+func openAccount(name string, p *Policy) Account {
+	a := Account{name: name, policy: p}
 	if jid := addr.Bare(addr.Spelled(name)); jid != name {
-		a.prepared = new(jid)
+		a.rare = &rareAccount{prepared: jid}
 	}
 	return a
 }
 
 // jid returns the account's JID in prepared form.
 func (a *Account) jid() string {
-	if a.prepared != nil {
-		return *a.prepared
+	if a.rare != nil && a.rare.prepared != "" {
+		return a.rare.prepared
 	}
 	return a.name
 }
@@ -342,7 +364,7 @@ func (a *Account) Idle(now time.Time) bool {
 // happens. The second result is false if the account cannot become idle without
 // another event.
 func (a *Account) idleAt() (time.Time, bool) {
-	if len(a.sessions) > 0 || a.removedInFlight != nil {
+	if len(a.sessions) > 0 || len(a.rareFields().removedInFlight) > 0 {
 		return time.Time{}, false
 	}
 	var at time.Time
@@ -434,36 +456,24 @@ func (a *Account) sessionOf(resource string) *session {
 
 // isRemovedInFlight reports whether the registration with key k was removed
 // while a publish was in flight, and the publish has no reply yet.
-func (a *Account) isRemovedInFlight(k Key) bool {
-	return a.removedInFlight != nil &&
-		slices.ContainsFunc(*a.removedInFlight, func(d Drop) bool { return d.Key == k })
+func (a *Account) isRemovedInFlight(k Key) bool { return a.indexRemovedInFlight(k) >= 0 }
+
+// indexRemovedInFlight returns the index of k in rareAccount.removedInFlight,
+// or -1.
+func (a *Account) indexRemovedInFlight(k Key) int {
+	return slices.IndexFunc(a.rareFields().removedInFlight, func(d Drop) bool { return d.Key == k })
 }
 
-// takeRemovedInFlight removes the Drop for the registration with key k from
-// a.removedInFlight and returns it.
-func (a *Account) takeRemovedInFlight(k Key) (removed Drop) {
-	*a.removedInFlight = slices.DeleteFunc(*a.removedInFlight, func(d Drop) bool {
-		if d.Key != k {
-			return false
-		}
-		removed = d
-		return true
-	})
-	if len(*a.removedInFlight) == 0 {
-		a.removedInFlight = nil
-	}
-	return removed
-}
-
-// reportRemovedInFlight adds all Drops in a.removedInFlight to e. It is called
-// when no more replies will arrive.
+// reportRemovedInFlight moves all Drops in rareAccount.removedInFlight to e. It
+// is called when no more replies will arrive.
 func (a *Account) reportRemovedInFlight(e *Effects) {
-	if a.removedInFlight != nil {
-		for _, d := range *a.removedInFlight {
-			e.addDrop(d)
-		}
-		a.removedInFlight = nil
+	if a.rare == nil {
+		return
 	}
+	for _, d := range a.rare.removedInFlight {
+		e.addDrop(d)
+	}
+	a.rare.removedInFlight = nil
 }
 
 // addDrop adds d to e. It ignores a Drop without a reason, which comes from a

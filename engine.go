@@ -669,7 +669,7 @@ type entry struct {
 // s.mu must be held.
 func (s *shard) addAccount(e *Engine, name string) *entry {
 	name = strings.Clone(name) // name may refer to a whole stanza
-	en := &entry{Account: *openAccount(name, e.policy), shard: s}
+	en := &entry{Account: openAccount(name, e.policy), shard: s}
 	s.accounts.Set(name, en)
 	return en
 }

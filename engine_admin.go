@@ -293,9 +293,7 @@ func (s *shard) addSizes(sizes map[string]int) {
 func (en *entry) addSizes(sizes map[string]int) {
 	sizes["sessions"] += len(en.sessions)
 	sizes["registrations"] += len(en.regs)
-	if en.removedInFlight != nil {
-		sizes["removed in flight"] += len(*en.removedInFlight)
-	}
+	sizes["removed in flight"] += len(en.rareFields().removedInFlight)
 	if l := en.storeQueue; l != nil {
 		sizes["store queues"]++
 		sizes["deferred"] += len(l.deferred)

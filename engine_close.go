@@ -369,10 +369,8 @@ func (e *Engine) dropDeferred(en *entry) (undecided []Event) {
 // dropUnsent removes the notifications of an account that are pending or in
 // flight, and returns them. The shard's mu must be held.
 func (en *entry) dropUnsent() (list []Unsent) {
-	if en.removedInFlight != nil {
-		for _, d := range *en.removedInFlight {
-			list = append(list, Unsent{Account: en.name, Drop: d, Asked: true})
-		}
+	for _, d := range en.rareFields().removedInFlight {
+		list = append(list, Unsent{Account: en.name, Drop: d, Asked: true})
 	}
 	for _, r := range en.regs {
 		if len(r.pace.flight) > 0 {

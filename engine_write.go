@@ -595,7 +595,7 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 			e.queueUpdate(en, c.Key, Update{Disabled: h.Disabled, Cause: h.Cause})
 		}
 	}
-	if en.closedBeforeLoad == nil {
+	if len(en.rareFields().closedBeforeLoad) == 0 {
 		return
 	}
 	if !en.storeQueue.pausesReads() && !e.storeStats.isFailing() && e.reads.Waiting() < 3*storeSlots {

@@ -800,7 +800,7 @@ func TestSnapshotFields(t *testing.T) {
 			}
 		},
 		func(a *Account, _ *registration) { // as earlier versions wrote it
-			a.removedInFlight = &[]Drop{{Key: Key{Service: "push.example.org"}}}
+			a.ensureRare().removedInFlight = []Drop{{Key: Key{Service: "push.example.org"}}}
 		},
 	} {
 		a := accountWithKeys(3)
@@ -949,7 +949,7 @@ func TestSnapshotSections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect(t, "*a.removedInFlight", *a.removedInFlight, []Drop{{
+	expect(t, "removedInFlight", a.rare.removedInFlight, []Drop{{
 		Key: Key{Service: "push.example.net", Node: "n3"}, Class: ClassImportant, Count: 2,
 		Reason: ReasonRemoved, Events: []uint64{7},
 	}})

@@ -225,7 +225,9 @@ func (a *Account) endRemoved(k Key, reply Reply, e *Effects) Result {
 	if r := a.find(k); r != nil { // a new registration has the same key
 		r.pace.endEarlier()
 	}
-	d := a.takeRemovedInFlight(k)
+	i := a.indexRemovedInFlight(k)
+	d := a.rare.removedInFlight[i]
+	a.rare.removedInFlight = slices.Delete(a.rare.removedInFlight, i, i+1)
 	outcome := reply.Classify()
 	if outcome == OutcomeDropped {
 		d.Reason = ReasonVeto
@@ -604,7 +606,7 @@ func (a *Account) lane(r *registration, now time.Time) sendqueue.Lane {
 	isIgnored := func(o *registration) bool {
 		return o.Service == r.Service && o.pace.isUnanswered(now)
 	}
-	if a.removedInFlight != nil || slices.ContainsFunc(a.regs, isIgnored) {
+	if len(a.rareFields().removedInFlight) > 0 || slices.ContainsFunc(a.regs, isIgnored) {
 		return sendqueue.Ignored
 	}
 	return sendqueue.New
@@ -774,10 +776,7 @@ func (c *shareCounter) count(a *Account, i int) {
 	for i > 0 && a.regs[i-1].Service == service {
 		i--
 	}
-	c.used = 0
-	if a.removedInFlight != nil {
-		c.used = len(*a.removedInFlight)
-	}
+	c.used = len(a.rareFields().removedInFlight)
 	for ; i < len(a.regs) && a.regs[i].Service == service; i++ {
 		if a.regs[i].pace.state != paceIdle {
 			c.used++

@@ -339,15 +339,13 @@ func (u Update) Apply(h Health) Health {
 // This part adds registrations to an account and removes them.
 
 // remove removes a registration and drops its waiting notification. If a
-// publish is in flight, a.removedInFlight contains a Drop for the registration
+// publish is in flight, the account keeps a Drop for the registration
 // until the reply arrives.
 func (a *Account) remove(r *registration, reason Reason, e *Effects) {
 	// Only the reply will show whether a notification in flight was sent.
 	if r.pace.inFlight() && !a.isRemovedInFlight(r.Key) {
-		if a.removedInFlight == nil {
-			a.removedInFlight = new([]Drop)
-		}
-		*a.removedInFlight = append(*a.removedInFlight, r.flightDrop(reason, ""))
+		rare := a.ensureRare()
+		rare.removedInFlight = append(rare.removedInFlight, r.flightDrop(reason, ""))
 	}
 	a.unbind(r, reason, e)
 	r.drop(r.pace.takeWaiting(reason), reason, "", e)

@@ -310,7 +310,8 @@ func (a *Account) close(id string, now time.Time, e *Effects) bool {
 	s := a.sessions[i]
 	a.sessions = slices.Delete(a.sessions, i, i+1)
 	if s.onLoad.login && s.device != "" {
-		a.closedBeforeLoad = new(newest(append(a.closedSessions(), s), maxSessions))
+		rare := a.ensureRare()
+		rare.closedBeforeLoad = newest(append(rare.closedBeforeLoad, s), maxSessions)
 	}
 	a.lastSessionEnd = toInstant(now)
 	if a.lastRemembered != 0 {
@@ -659,23 +660,17 @@ func (a *Account) bindRestored(s *session, e SessionRestored, d *Decision) {
 	}
 }
 
-// closedSessions returns the sessions in a.closedBeforeLoad.
-func (a *Account) closedSessions() []*session {
-	if a.closedBeforeLoad == nil {
-		return nil
-	}
-	return *a.closedBeforeLoad
-}
-
 // bindEarlierSessions is called when the registrations have been read for the
 // first time. It binds the sessions that began before that.
 func (a *Account) bindEarlierSessions(now time.Time, e *Effects) {
-	for _, s := range slices.Concat(a.closedSessions(), a.sessions) {
+	for _, s := range slices.Concat(a.rareFields().closedBeforeLoad, a.sessions) {
 		if s.onLoad.login {
 			a.deviceLoggedIn(s, e)
 		}
 	}
-	a.closedBeforeLoad = nil
+	if a.rare != nil {
+		a.rare.closedBeforeLoad = nil
+	}
 	for _, s := range a.sessions {
 		a.resolveClaim(s, e)
 	}

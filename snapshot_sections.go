@@ -297,24 +297,26 @@ func codeStanzas(c *codec, stanzas *[]pendingStanza) {
 	}
 }
 
-// codeRemoved codes the keys of the registrations in a.removedInFlight.
+// codeRemoved codes the keys in rareAccount.removedInFlight.
 func codeRemoved(c *codec, a *Account) {
-	if c.reading {
-		a.removedInFlight = new([]Drop)
+	drops := a.rareFields().removedInFlight
+	for i := 0; hasElement(c, &drops, i); i++ {
+		c.key(&drops[i].Key)
 	}
-	for i := 0; a.removedInFlight != nil && hasElement(c, a.removedInFlight, i); i++ {
-		c.key(&(*a.removedInFlight)[i].Key)
+	if c.reading {
+		a.ensureRare().removedInFlight = drops
 	}
 }
 
-// codeRemovedDrops codes the other fields of the Drops in a.removedInFlight, in
-// the same order as codeRemoved.
+// codeRemovedDrops codes the other fields of these Drops, in the same order as
+// codeRemoved.
 func codeRemovedDrops(c *codec, a *Account) {
-	if a.removedInFlight == nil || !c.reading && (*a.removedInFlight)[0].Reason == ReasonNone {
+	drops := a.rareFields().removedInFlight
+	if len(drops) == 0 || !c.reading && drops[0].Reason == ReasonNone {
 		return
 	}
-	for i := range *a.removedInFlight {
-		d := &(*a.removedInFlight)[i]
+	for i := range drops {
+		d := &drops[i]
 		reason := d.Reason.String()
 		c.string(&reason)
 		if c.reading && d.Reason.UnmarshalText([]byte(reason)) != nil {
