@@ -1181,9 +1181,9 @@ func (a *Account) status(r *registration) RegistrationStatus {
 		Registration: r.stored(a.name),
 		Unread:       int(r.unread),
 		InFlight:     p.inFlight(),
-		Since:        deadline.Earlier(firstArrival(p.waiting).time(), firstArrival(p.flight).time()),
 		Tries:        int(p.tries),
 	}
+	st.Since = deadline.Earlier(firstArrival(p.waiting).time(), firstArrival(p.flight).time())
 	st.Options = cloneFields(r.Options)
 	if r.rare != nil && r.rare.failure != nil {
 		f := r.rare.failure
