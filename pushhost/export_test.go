@@ -18,8 +18,8 @@ func (h *Host) Sizes() map[string]int {
 		sizes["rooms"] += len(a.rooms)
 		for _, s := range a.sessions {
 			sizes["entries"] += len(s.entries)
-			sizes["missed"] += len(s.extra().missed)
-			sizes["received"] += len(s.extra().received)
+			sizes["missed"] += len(s.peek().missed)
+			sizes["received"] += len(s.peek().received)
 		}
 		a.mu.Unlock()
 	}
@@ -66,7 +66,7 @@ func (h *Host) RecentMessages(account string) (n int) {
 func (s *Session) KeptStanzas() int {
 	s.account.mu.Lock()
 	defer s.account.mu.Unlock()
-	return len(s.entries) + len(s.extra().repeats) + len(s.extra().missed) + len(s.extra().received)
+	return len(s.entries) + len(s.peek().repeats) + len(s.peek().missed) + len(s.peek().received)
 }
 
 // AddLost changes the number of lost messages that other accounts have.

@@ -346,7 +346,8 @@ func (m *message) ensureID(sessions []*Session) string {
 	if m.id != "" {
 		return m.id
 	}
-	switch s := likelyToContinue(sessions); {
+	// This session is the most likely to have a queue at a restart.
+	switch s := disconnectedOrOldest(sessions); {
 	case s == nil || !s.counting:
 		m.id = randomID(m.key)
 	case m.sentTo.has(s.tag): // the copy is probably the latest stanza
@@ -357,10 +358,9 @@ func (m *message) ensureID(sessions []*Session) string {
 	return m.id
 }
 
-// likelyToContinue returns the session that is most likely to have a queue at a
-// restart: a disconnected one, or else the oldest. It returns nil if there is
-// no session.
-func likelyToContinue(sessions []*Session) *Session {
+// disconnectedOrOldest returns a disconnected session, or else the oldest. It
+// returns nil if there is no session.
+func disconnectedOrOldest(sessions []*Session) *Session {
 	if len(sessions) == 0 {
 		return nil
 	}

@@ -192,7 +192,7 @@ func (s *Session) forgetNotified(now time.Duration) {
 // the device must now be notified of.
 func (s *Session) takeMissed() (stanzas []push.Stanza) {
 	now := s.account.host.now()
-	for _, o := range s.extra().missed {
+	for _, o := range s.peek().missed {
 		s.check.notQueued(o, now)
 		stanzas = append(stanzas, o.Stanza)
 		s.hasMissedSome = true

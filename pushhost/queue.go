@@ -93,7 +93,7 @@ const (
 func (h *Host) ackTimeout() time.Duration { return cmp.Or(h.AckTimeout, 30*time.Second) }
 
 // length returns the number of stanzas that the client has not acknowledged.
-func (s *Session) length() uint32 { return s.extra().forgotten + uint32(len(s.entries)) }
+func (s *Session) length() uint32 { return s.peek().forgotten + uint32(len(s.entries)) }
 
 // size returns the number of entries.
 func (q *queue) size() int32 { return int32(len(q.entries)) }
@@ -268,7 +268,7 @@ func (s *Session) acknowledge(h uint32) {
 	if n > 0 || s.late {
 		s.stopDeadline()
 	}
-	old := min(n, s.extra().forgotten)
+	old := min(n, s.peek().forgotten)
 	s.extra().forgotten -= old
 	n = min(n-old, uint32(len(s.entries)))
 	if s.mayHaveReceived >= 0 {
@@ -386,7 +386,7 @@ func (s *Session) report(entries []entry, event eventMaker, r rank) {
 	for i := range entries {
 		frozen[i] = s.freeze(&entries[i])
 	}
-	former := s.extra().formerNick
+	former := s.peek().formerNick
 	a.post(step{rank: r, build: func() push.Event {
 		var stanzas []push.Stanza
 		for _, e := range frozen {
@@ -523,7 +523,7 @@ func (s *Session) lastReceived() *push.Received {
 	}
 	s.expireReceived(s.account.host.now())
 	list := new(push.Received)
-	for _, r := range s.extra().received {
+	for _, r := range s.peek().received {
 		list.IDs = append(list.IDs, r.id)
 	}
 	return list
@@ -550,7 +550,7 @@ const (
 // one of the queue that the server sends again. skipRepeat releases account.mu
 // while it reads the elements.
 func (s *Session) skipRepeat(out *outgoing) bool {
-	if len(s.extra().repeats) == 0 {
+	if len(s.peek().repeats) == 0 {
 		return false
 	}
 	a := s.account
@@ -558,19 +558,19 @@ func (s *Session) skipRepeat(out *outgoing) bool {
 	if !sure && !out.isDelayed && out.kind == push.KindMessage && s.isNewMessage(&out.stanza) {
 		return false
 	}
-	if s.extra().repeatsForgotten > 0 {
+	if s.peek().repeatsForgotten > 0 {
 		s.extra().repeatsForgotten--
 		return true
 	}
-	next := s.extra().repeats[0]
+	next := s.peek().repeats[0]
 	same := sure
 	if !sure {
 		a.mu.Unlock()
 		same = isRepeat(s.account.jid, xmlOf(next.original()), xmlOf(out.Element))
 		a.mu.Lock()
 	}
-	if same && len(s.extra().repeats) > 0 && s.extra().repeats[0].number == next.number {
-		s.extra().repeats = s.extra().repeats[1:]
+	if same && len(s.peek().repeats) > 0 && s.peek().repeats[0].number == next.number {
+		s.extra().repeats = s.peek().repeats[1:]
 	}
 	return same || s.ended
 }
@@ -587,7 +587,7 @@ func (s *Session) isNewMessage(st *push.Stanza) bool {
 // expectRepeats is called when the server is about to send the queue again.
 func (s *Session) expectRepeats() {
 	if s.account.host.Resending != ResendWithoutToClient {
-		s.extra().repeatsForgotten = s.extra().forgotten
+		s.extra().repeatsForgotten = s.peek().forgotten
 		s.extra().repeats = slices.Clone(s.entries)
 	}
 }

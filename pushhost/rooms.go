@@ -105,15 +105,15 @@ func (s *Session) presenceToClient(data []byte) {
 	case p.typ == "" && p.own:
 		s.enterRoom(&p)
 	// The presence about a destroyed room has no status (XEP-0045 §10.9).
-	case p.typ == "unavailable" && s.extra().rooms[p.room].Nick == p.nick:
+	case p.typ == "unavailable" && s.peek().rooms[p.room].Nick == p.nick:
 		s.setRoom(p.room, occupant{})
 	}
 }
 
 // enterRoom handles a room's presence about the user. account.mu must be held.
 func (s *Session) enterRoom(p *roomPresence) {
-	old, joined := s.extra().rooms[p.room]
-	wanted := s.extra().joining[p.room]
+	old, joined := s.peek().rooms[p.room]
+	wanted := s.peek().joining[p.room]
 	asked := p.nick == wanted || p.assigned && wanted != ""
 	// Tigase also sends the status 110 about the account's other clients
 	// (PresenceModule.java of tigase-muc). So a client that is in the room only
@@ -179,9 +179,9 @@ func (s *Session) setRoom(room string, o occupant) {
 // which the user had the given address in a room. a.mu must be held.
 func (a *accountState) noteFormerNick(jid string) {
 	for _, s := range a.sessions {
-		x := s.extra()
-		if len(s.entries) > 0 && x.formerNick.count() < maxRooms {
-			x.formerNick = &formerNick{jid: jid, last: s.numbered, older: x.formerNick}
+		older := s.peek().formerNick
+		if len(s.entries) > 0 && older.count() < maxRooms {
+			s.extra().formerNick = &formerNick{jid: jid, last: s.numbered, older: older}
 		}
 	}
 }
@@ -209,7 +209,7 @@ func (a *accountState) publishNicks(room string) {
 // nicksIn returns the user's current nicknames in a room. a.mu must be held.
 func (a *accountState) nicksIn(room string) (all nicknames) {
 	for _, s := range a.sessions {
-		if o, ok := s.extra().rooms[room]; ok {
+		if o, ok := s.peek().rooms[room]; ok {
 			all.nicks = append(all.nicks, o.Nick)
 			all.occupantID = cmp.Or(all.occupantID, o.ID)
 		}
@@ -258,7 +258,7 @@ func withFormerNick(st push.Stanza, number uint32, latest *formerNick) push.Stan
 
 // leaveRooms records that the client is in no room. account.mu must be held.
 func (s *Session) leaveRooms() {
-	for room := range s.extra().rooms {
+	for room := range s.peek().rooms {
 		s.setRoom(room, occupant{})
 	}
 }
@@ -266,14 +266,14 @@ func (s *Session) leaveRooms() {
 // isInRoom reports whether the client has joined the room of an address.
 // account.mu must be held.
 func (s *Session) isInRoom(jid string) bool {
-	_, joined := s.extra().rooms[addr.Bare(jid)]
+	_, joined := s.peek().rooms[addr.Bare(jid)]
 	return joined
 }
 
 // isReflection reports whether a room has sent st from the client's nickname.
 // account.mu must be held.
 func (s *Session) isReflection(st *push.Stanza) bool {
-	o, joined := s.extra().rooms[addr.Bare(st.From)]
+	o, joined := s.peek().rooms[addr.Bare(st.From)]
 	return joined && st.Type == push.MessageGroupchat && o.Nick == addr.Resource(st.From)
 }
 
@@ -295,7 +295,7 @@ func (a *accountState) roomEvent(st *push.Stanza) push.Event {
 		strings.Contains(st.XML, "urn:xmpp:mucsub:")
 	var joined []*Session
 	for _, s := range a.sessions {
-		o, ok := s.extra().rooms[addr.Bare(st.From)]
+		o, ok := s.peek().rooms[addr.Bare(st.From)]
 		if ok || toAll || s.jid == st.To || m.sentTo.has(s.tag) {
 			joined = append(joined, s)
 		}

@@ -81,8 +81,17 @@ type extras struct {
 	forgotten uint32
 }
 
-// extra returns s.extras, which it creates if necessary. account.mu must be
-// held, and the result is only valid that long.
+// peek returns a copy of s.extras for reading, and creates none. account.mu
+// must be held.
+func (s *Session) peek() extras {
+	if s.extras == nil {
+		return extras{}
+	}
+	return *s.extras
+}
+
+// extra returns s.extras for a change, and creates them if necessary.
+// account.mu must be held, and the result is only valid that long.
 func (s *Session) extra() *extras {
 	if s.extras == nil {
 		s.extras = new(extras)
@@ -92,7 +101,7 @@ func (s *Session) extra() *extras {
 
 // freeExtras frees s.extras if they are empty. account.mu must be held.
 func (s *Session) freeExtras() {
-	x := s.extra()
+	x := s.peek()
 	elements := len(x.rooms) + len(x.joining) + len(x.missed) + len(x.received) + len(x.repeats)
 	if elements == 0 && x.formerNick == nil && x.repeatsForgotten == 0 && x.forgotten == 0 {
 		s.extras = nil
@@ -133,39 +142,36 @@ func (h *Host) Open(c Client) *Session {
 	}
 	defer a.mu.Unlock()
 	s.account = a
-	a.limitSessions()
-	if c.State != nil {
-		a.addSession(s)
-		s.restore(&c, &saved, queued)
-		return s
+	if len(a.sessions) >= maxSessions && !a.endReplaced(s) {
+		oldest := disconnectedOrOldest(a.sessions)
+		oldest.check.replaced()
+		oldest.notifyAndEnd()
 	}
 	// If a replaced session ended first, the account could leave the Engine's
 	// memory, and would need the Store again.
-	a.raise(push.SessionOpen{Session: s.ID(), JID: s.jid, Client: c.ID})
-	a.addSession(s)
+	if c.State == nil {
+		a.raise(push.SessionOpen{Session: s.ID(), JID: s.jid, Client: c.ID})
+	}
+	a.endReplaced(s)
+	s.tag = a.freeTag()
+	a.sessions = append(a.sessions, s)
+	if c.State != nil {
+		s.restore(&c, &saved, queued)
+	}
 	return s
 }
 
-// limitSessions ends a session if the account has no room for another one. a.mu
-// must be held.
-func (a *accountState) limitSessions() {
-	if len(a.sessions) >= maxSessions {
-		i := max(0, slices.IndexFunc(a.sessions, func(o *Session) bool { return o.disconnected }))
-		a.sessions[i].check.replaced()
-		a.sessions[i].notifyAndEnd()
+// endReplaced ends the session that s replaces, and reports whether there was
+// one. a.mu must be held.
+func (a *accountState) endReplaced(s *Session) bool {
+	for _, o := range a.sessions {
+		if o.jid == s.jid || o.id == s.id {
+			o.check.replaced()
+			o.end(nil) // the device is connected, and needs no notification
+			return true
+		}
 	}
-}
-
-// addSession adds a new session to the account, and ends the session that it
-// replaces. a.mu must be held.
-func (a *accountState) addSession(s *Session) {
-	isReplaced := func(o *Session) bool { return o.jid == s.jid || o.id == s.id }
-	if i := slices.IndexFunc(a.sessions, isReplaced); i >= 0 {
-		a.sessions[i].check.replaced()
-		a.sessions[i].end(nil) // the device is connected, and needs no notification
-	}
-	s.tag = a.freeTag()
-	a.sessions = append(a.sessions, s)
+	return false
 }
 
 // ID returns the ID that the session has in the Engine, for example in calls of
@@ -217,7 +223,7 @@ func (s *Session) hibernate() {
 	missed := s.takeMissed()
 	ev := push.HibernationStart{
 		Session:  s.ID(),
-		InRoom:   push.FactOf(len(s.extra().rooms) > 0),
+		InRoom:   push.FactOf(len(s.peek().rooms) > 0),
 		Received: s.lastReceived(),
 	}
 	s.disconnected = true

@@ -89,7 +89,7 @@ func (s *Session) encode(moved bool) []byte {
 		Away:      s.away,
 		DND:       s.dnd,
 		Acked:     s.acked,
-		Rooms:     s.extra().rooms,
+		Rooms:     s.peek().rooms,
 		IDs:       s.chosenIDs(),
 	})
 	return data
@@ -101,7 +101,7 @@ func (s *Session) chosenIDs() map[uint32]string {
 		return nil
 	}
 	ids := make(map[uint32]string)
-	first := s.acked + s.extra().forgotten + 1 // the number of s.entries[0]
+	first := s.acked + s.peek().forgotten + 1 // the number of s.entries[0]
 	for i := max(0, len(s.entries)-maxSavedIDs); i < len(s.entries); i++ {
 		e := &s.entries[i]
 		if e.message != nil && strings.HasPrefix(s.ensureID(e), parts.ChosenIDPrefix) {
@@ -148,7 +148,7 @@ func (s *Session) restoredEvent() push.Event {
 		Client:     s.client,
 		Hibernated: s.disconnected,
 		Extended:   s.disconnected,
-		InRoom:     push.FactOf(len(s.extra().rooms) > 0),
+		InRoom:     push.FactOf(len(s.peek().rooms) > 0),
 	}
 }
 

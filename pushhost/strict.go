@@ -720,7 +720,7 @@ func (k *sessionCheck) checkStanza(sent *sentElement) {
 	// The server may deliver the queue of an ended session to this one.
 	m := s.account.find(&sent.stanza, now, func(m *message) bool { return m.left })
 	isCopy := sent.isCopy || m != nil && m.left
-	isResent := len(s.extra().repeats) > 0
+	isResent := len(s.peek().repeats) > 0
 
 	isSameAgain := k.sent != nil && sent.hash == k.sentHash && now-k.sentAt < atOnce
 	if isSameAgain && sent.isUnique && !isResent && (sent.kind == push.KindIQ || !isCopy) {
