@@ -248,16 +248,9 @@ func callStoreMethod[T any](ctx context.Context, h *hostcall.Func, limit time.Du
 type probePort = probe.Port
 
 // watchedEngine implements probe.Engine.
-type watchedEngine struct{ e *Engine }
+type watchedEngine struct{ *Engine }
 
-func (w watchedEngine) HasChecked(account string) bool { return w.e.strict.hasChecked(account) }
-
-func (w watchedEngine) Misuses() (list []probe.Misuse) {
-	for _, m := range w.e.Misuses() {
-		list = append(list, probe.Misuse(m))
-	}
-	return list
-}
+func (w watchedEngine) HasChecked(account string) bool { return w.strict.hasChecked(account) }
 
 // sizes implements probe.Sizes.
 func (e *Engine) sizes() map[string]int {

@@ -1,6 +1,7 @@
 package pushhost
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -66,24 +67,18 @@ func (t *accountTable) all() (list []*accountState) {
 	return list
 }
 
-// loadOrAddAccount returns the state of an account, which it creates if
-// necessary.
-func (h *Host) loadOrAddAccount(jid string) *accountState {
-	s := h.accounts.lockShard(jid)
-	defer s.mu.Unlock()
-	a := s.accounts.Get(jid)
-	if a == nil {
-		a = &accountState{host: h, jid: jid}
-		s.accounts.Set(jid, a)
-	}
-	return a
-}
-
 // lock returns the locked state of an account, which it creates if necessary.
 // It returns nil if the Host is closed.
 func (h *Host) lock(jid string) *accountState {
 	for {
-		a := h.loadOrAddAccount(jid)
+		s := h.accounts.lockShard(jid)
+		a := s.accounts.Get(jid)
+		if a == nil {
+			a = &accountState{host: h, jid: jid}
+			s.accounts.Set(jid, a)
+		}
+		s.mu.Unlock()
+
 		a.mu.Lock()
 		switch {
 		case a.removed:
@@ -161,8 +156,9 @@ func (a *accountState) tick() {
 	a.removeIfIdle()
 }
 
-// shutDown ends or abandons the account's sessions when the Host is closed.
-func (a *accountState) shutDown() {
+// shutDown ends or abandons the account's sessions when the Host is closed. It
+// then makes a last try to repair failed events, unless ctx ends first.
+func (a *accountState) shutDown(ctx context.Context) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.closed = true
@@ -173,6 +169,10 @@ func (a *accountState) shutDown() {
 		} else {
 			s.notifyAndEnd()
 		}
+	}
+	// While there are steps, one of them can still be dropped or fail.
+	if a.losses != nil || a.steps != nil {
+		a.postRepair(ctx)
 	}
 	a.tickAt = 0
 	a.host.ticker.cancel(a)
@@ -188,9 +188,8 @@ type ticker struct {
 	// mu guards the fields below. It can be locked while account.mu is held.
 	mu       sync.Mutex
 	accounts deadline.Queue[*accountState]
-	timer    *time.Timer
-	timerAt  time.Duration // when the timer calls run, or zero
-	running  bool          // set while run calls accounts
+	timer    *time.Timer // calls run at the first of their times
+	running  bool        // set while run calls accounts
 }
 
 // queueTime converts a result of Host.now for ticker.accounts. The queue
@@ -202,8 +201,8 @@ func (t *ticker) plan(a *accountState, at time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.accounts.Set(a, queueTime(at))
-	if !t.running && (t.timerAt == 0 || at < t.timerAt) {
-		t.setTimer(at)
+	if !t.running && t.accounts.Next().Equal(queueTime(at)) {
+		t.timer.Reset(at - t.now())
 	}
 }
 
@@ -212,19 +211,8 @@ func (t *ticker) cancel(a *accountState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.accounts.Set(a, time.Time{})
-	if t.accounts.Len() == 0 && t.timer != nil {
+	if t.accounts.Len() == 0 {
 		t.timer.Stop()
-		t.timerAt = 0
-	}
-}
-
-// setTimer makes the timer call run at the given time. t.mu must be held.
-func (t *ticker) setTimer(at time.Duration) {
-	t.timerAt = at
-	if t.timer == nil {
-		t.timer = time.AfterFunc(at-t.now(), t.run)
-	} else {
-		t.timer.Reset(at - t.now())
 	}
 }
 
@@ -246,8 +234,7 @@ func (t *ticker) run() {
 		t.mu.Lock()
 	}
 	t.running = false
-	t.timerAt = 0
 	if t.accounts.Len() > 0 {
-		t.setTimer(time.Duration(t.accounts.Next().UnixNano()))
+		t.timer.Reset(t.accounts.Next().Sub(queueTime(t.now())))
 	}
 }

@@ -158,6 +158,8 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 		brake:        newBrake(),
 	}
 	h.ticker.now = h.now
+	h.ticker.timer = time.AfterFunc(time.Hour, h.ticker.run)
+	h.ticker.timer.Stop() // until a tick is planned
 	h.failures.Report = h.logSummary
 	if p, ok := cfg.Publisher.(requestParser); ok {
 		h.parseRequest = p.ParseRequest
@@ -178,12 +180,9 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 	if h.local == nil {
 		h.workers.MaxLate = maxLateClusterWorkers
 	}
-	if probe.Watching() {
+	if cfg.Strict || probe.Watching() {
 		h.strict = newChecker(h, cfg)
-		h.strict.inTest = true
 		probe.AddHost(watchedHost{h})
-	} else if cfg.Strict {
-		h.strict = newChecker(h, cfg)
 	}
 	return h, engine, nil
 }
@@ -377,8 +376,7 @@ func (h *Host) Close(ctx context.Context) error {
 	}
 	all := h.accounts.all()
 	for _, a := range all {
-		a.shutDown()
-		a.finishRepair(raising)
+		a.shutDown(raising)
 	}
 	var errs []error
 	for _, a := range all {

@@ -3,6 +3,7 @@ package pushhost
 import (
 	"cmp"
 	"crypto/rand"
+	"hash/fnv"
 	"maps"
 	"slices"
 	"strconv"
@@ -324,14 +325,12 @@ func contentKey(st *push.Stanza) uint64 {
 // hashOf returns the FNV-1a hash of some strings. It is the same in each
 // process. Messages with the same hash are still told apart by their calls.
 func hashOf(parts ...string) uint64 {
-	sum := uint64(14695981039346656037)
+	h := fnv.New64a()
 	for _, s := range parts {
-		for i := range len(s) {
-			sum = (sum ^ uint64(s[i])) * 1099511628211
-		}
-		sum *= 1099511628211
+		h.Write([]byte(s))
+		h.Write([]byte{0})
 	}
-	return sum
+	return h.Sum64()
 }
 
 // The package chooses an ID from the place of a copy in a session's queue: the

@@ -47,7 +47,8 @@ func (s *Session) expect(m *message, st *push.Stanza) {
 		return
 	}
 	now := s.account.host.now()
-	if s.isForOtherClient(st) && s.account.privateCopies(st, now).sentTo.has(s.tag) {
+	isForOtherClient := s.isPrivate(st) && st.To != s.jid
+	if isForOtherClient && s.account.privateCopies(st, now).sentTo.has(s.tag) {
 		s.noteReceived(st.ID)
 		return
 	}
@@ -128,12 +129,6 @@ func hasSameContent(a, b *push.Stanza) bool {
 // has joined.
 func (s *Session) isPrivate(st *push.Stanza) bool {
 	return st.Type != push.MessageGroupchat && s.isInRoom(st.From) && addr.Resource(st.From) != ""
-}
-
-// isForOtherClient reports whether st is a private message in one of the
-// client's rooms, and is addressed to another client.
-func (s *Session) isForOtherClient(st *push.Stanza) bool {
-	return s.isPrivate(st) && st.To != s.jid
 }
 
 // privateCopies returns a message that stands for all recent copies of the

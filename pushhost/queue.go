@@ -409,16 +409,12 @@ func (s *Session) reportAcknowledged(n int) {
 			frozen = append(frozen, s.freeze(&s.entries[i]))
 		}
 	}
-	if len(frozen) > 0 {
-		s.account.post(step{build: s.acknowledged(frozen), rank: rankYields})
+	if len(frozen) == 0 {
+		return
 	}
-}
-
-// acknowledged returns the function step.build for acknowledged entries.
-func (s *Session) acknowledged(entries []frozenEntry) func() push.Event {
-	return func() push.Event {
-		ids := make([]string, len(entries))
-		for i, e := range entries {
+	s.account.post(step{rank: rankYields, build: func() push.Event {
+		ids := make([]string, len(frozen))
+		for i, e := range frozen {
 			ids[i] = e.id
 			if e.id == "" {
 				st, _ := s.stanzaOf(e)
@@ -426,7 +422,7 @@ func (s *Session) acknowledged(entries []frozenEntry) func() push.Event {
 			}
 		}
 		return push.Acknowledged{Session: s.ID(), IDs: ids}
-	}
+	}})
 }
 
 // frozenEntry is an entry that a step can use without account.mu.
@@ -501,17 +497,14 @@ func (s *Session) noteReceived(id string) {
 // expireReceived forgets the old messages.
 func (s *Session) expireReceived(now time.Duration) {
 	x := s.extra()
-	if len(x.received) == 0 {
-		return
-	}
-	newest := x.received[len(x.received)-1]
-	if s.account.isDue(newest.at+receivedFor, now) {
-		x.received = nil
-		return
-	}
 	x.received = slices.DeleteFunc(x.received, func(r receipt) bool {
 		return now-r.at >= receivedFor
 	})
+	if n := len(x.received); n > 0 {
+		s.account.tickBy(x.received[n-1].at + receivedFor)
+	} else {
+		x.received = nil
+	}
 }
 
 // lastReceived returns the list for an event that ends the connection. It
@@ -584,14 +577,6 @@ func (s *Session) isNewMessage(st *push.Stanza) bool {
 	return m != nil && isNew(m)
 }
 
-// expectRepeats is called when the server is about to send the queue again.
-func (s *Session) expectRepeats() {
-	if s.account.host.Resending != ResendWithoutToClient {
-		s.extra().repeatsForgotten = s.peek().forgotten
-		s.extra().repeats = slices.Clone(s.entries)
-	}
-}
-
 // isRepeat reports whether the stanza again is a repetition of the stanza
 // first. Some servers add a <delay/> to it.
 func isRepeat(account string, first, again []byte) bool {
@@ -604,13 +589,3 @@ func isRepeat(account string, first, again []byte) bool {
 
 // isDelayed reports whether a stanza has a <delay/> (XEP-0203).
 func isDelayed(data []byte) bool { return bytes.Contains(data, []byte(nsDelay)) }
-
-// isDelayedElement is isDelayed for an element. It returns false if the
-// server's code panics. account.mu must not be held.
-func (h *Host) isDelayedElement(e Element) (delayed bool) {
-	_ = h.hostCode.Guard(func() error {
-		delayed = isDelayed(xmlOf(e))
-		return nil
-	})
-	return delayed
-}

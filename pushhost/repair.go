@@ -305,16 +305,6 @@ func (a *accountState) checkRepair(now time.Duration) {
 	}
 }
 
-// finishRepair makes a last try when the Host is closed.
-func (a *accountState) finishRepair(ctx context.Context) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	// While there are steps, one of them can still be dropped or fail.
-	if a.losses != nil || a.steps != nil {
-		a.postRepair(ctx)
-	}
-}
-
 // postRepair adds a step that makes a try, unless ctx has ended by then. a.mu
 // must be held.
 func (a *accountState) postRepair(ctx context.Context) {

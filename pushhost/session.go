@@ -133,7 +133,11 @@ func (h *Host) Open(c Client) *Session {
 	var queued []outgoing
 	if c.State != nil {
 		saved = s.decode(c.State)
-		queued = h.readQueue(account, c.Queue)
+		for _, e := range c.Queue {
+			if out := h.readOutgoing(account, e); out.kind != push.KindNonza {
+				queued = append(queued, out)
+			}
+		}
 	}
 	a := h.lock(account)
 	if a == nil {
@@ -252,7 +256,10 @@ func (s *Session) Resumed(h uint32) {
 	defer s.account.mu.Unlock()
 	s.check.resumed(h)
 	s.reconnect(h)
-	s.expectRepeats()
+	if s.account.host.Resending != ResendWithoutToClient {
+		s.extra().repeatsForgotten = s.peek().forgotten
+		s.extra().repeats = slices.Clone(s.entries)
+	}
 }
 
 // reconnect marks the session as connected, and handles the client's number of

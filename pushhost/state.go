@@ -127,16 +127,6 @@ func (s *Session) decode(data []byte) state {
 	return saved
 }
 
-// readQueue returns the stanzas of Client.Queue.
-func (h *Host) readQueue(account string, queue []Element) (list []outgoing) {
-	for _, e := range queue {
-		if kind, name := kindOf(e); kind != push.KindNonza {
-			list = append(list, h.readOutgoing(account, e, kind, name))
-		}
-	}
-	return list
-}
-
 // restoredEvent returns the event that tells the Engine about the session.
 // account.mu must be held.
 func (s *Session) restoredEvent() push.Event {

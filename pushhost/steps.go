@@ -102,10 +102,15 @@ var errDropped = errors.New("pushhost: too many events of the account are pendin
 // post adds a step. a.mu must be held.
 func (a *accountState) post(s step) {
 	isCall := s.rank == rankCall
-	switch q := a.steps; {
-	case q == nil:
-		a.startSteps(isCall)
-	case isCall:
+	q := a.steps
+	if q == nil {
+		q = new(steps)
+		q.pending = q.first[:0]
+		q.slot.Turn = workerTurn
+		q.ctx = line.WithWork(context.Background(), &q.work)
+		a.steps = q
+		a.host.workers.Go(&q.slot, isCall, func() { a.work(&q.slot) })
+	} else if isCall {
 		q.slot.Hurry()
 	}
 	if len(a.steps.pending) >= maxSteps {
@@ -114,16 +119,6 @@ func (a *accountState) post(s step) {
 	}
 	s.posted = a.host.now()
 	a.steps.add(s)
-}
-
-// startSteps creates a.steps, and gets in line for a worker. a.mu must be held.
-func (a *accountState) startSteps(isCall bool) {
-	q := new(steps)
-	q.pending = q.first[:0]
-	q.slot.Turn = workerTurn
-	q.ctx = line.WithWork(context.Background(), &q.work)
-	a.steps = q
-	a.host.workers.Go(&q.slot, isCall, func() { a.work(&q.slot) })
 }
 
 // add adds a step. A phone call goes before the steps that yield to it.

@@ -49,16 +49,15 @@ func (s *Session) ToClient(e Element) {
 	if s.isOff() {
 		return
 	}
+	out := s.account.host.readOutgoing(s.account.jid, e)
 	if s.check != nil {
-		defer s.check.toClientReturns()
-		s.check.toClient(e)
+		defer s.check.sending.Add(-1)
+		s.check.toClient(&out)
 	}
-	kind, name := kindOf(e)
-	if kind == push.KindNonza {
-		s.nonzaToClient(e, name)
+	if out.kind == push.KindNonza {
+		s.nonzaToClient(e, out.name)
 		return
 	}
-	out := s.account.host.readOutgoing(s.account.jid, e, kind, name)
 	if out.kind == push.KindPresence {
 		s.presenceToClient(xmlOf(e))
 	}
@@ -70,23 +69,23 @@ func (s *Session) ToClient(e Element) {
 		return
 	}
 	s.enqueue(&out)
-	if out.isRequest {
+	if out.name == nameRequest {
 		s.asked = true
 	}
 	// Servers need not request acknowledgements for stanzas other than
 	// messages. If the package sees no requests, it has to assume one.
-	if kind == push.KindMessage || out.isSubscription && !s.account.host.seesRequests.Load() {
+	if out.kind == push.KindMessage || out.isSubscription && !s.account.host.seesRequests.Load() {
 		s.awaited = s.size()
 	}
 	s.startDeadline()
 }
 
-// outgoing is a stanza to the client, with all that the package needs to know
+// outgoing is an element to the client, with all that the package needs to know
 // about it. So no method of the Element is called while account.mu is held.
 type outgoing struct {
 	Element
 	kind           push.Kind
-	isRequest      bool        // it is an IQ that the client must answer
+	name           string      // see kindOf
 	isJingle       bool        // it is a request that can begin or end a phone call
 	isSubscription bool        // it is a subscription request
 	isDelayed      bool        // it is a message that is known to have a <delay/>
@@ -94,21 +93,24 @@ type outgoing struct {
 	old            oldMessage  // only set if stanza.History is
 }
 
-// readOutgoing reads a stanza to the client. The arguments kind and name are
-// the results of kindOf.
-func (h *Host) readOutgoing(account string, e Element, kind push.Kind, name string) outgoing {
-	out := outgoing{Element: e, kind: kind, isRequest: name == nameRequest}
-	switch kind {
+// readOutgoing reads an element to the client.
+func (h *Host) readOutgoing(account string, e Element) outgoing {
+	out := outgoing{Element: e}
+	out.kind, out.name = kindOf(e)
+	switch out.kind {
 	case push.KindPresence:
 		out.isSubscription = string(typeIn(xmlOf(e))) == "subscribe"
 	case push.KindIQ: // XEP-0166 §6
-		out.isJingle = out.isRequest && bytes.Contains(xmlOf(e), []byte(nsJingle))
+		out.isJingle = out.name == nameRequest && bytes.Contains(xmlOf(e), []byte(nsJingle))
 	case push.KindMessage:
-		out.stanza = h.queuedStanza(account, e, kind)
+		out.stanza = h.queuedStanza(account, e, out.kind)
 		out.isDelayed = hasDelay(&out.stanza)
 		// A Parsed need not provide its text, but skipRepeat may have to know.
 		if out.stanza.XML == "" && h.Resending == ResendUnknown {
-			out.isDelayed = h.isDelayedElement(e)
+			_ = h.hostCode.Guard(func() error {
+				out.isDelayed = isDelayed(xmlOf(e))
+				return nil
+			})
 		}
 		if out.stanza.History {
 			out.old = oldMessageIn(account, e, &out.stanza)
@@ -123,7 +125,7 @@ func (h *Host) readOutgoing(account string, e Element, kind push.Kind, name stri
 func (s *Session) entryOf(out *outgoing) entry {
 	switch {
 	case out.kind != push.KindMessage:
-		mayAlert := out.isRequest || out.isSubscription
+		mayAlert := out.name == nameRequest || out.isSubscription
 		return entry{Element: out.Element, kind: out.kind, mayAlert: mayAlert}
 	case out.stanza.History:
 		return s.entryOfResult(out.Element, out.old)

@@ -132,6 +132,7 @@ func newChecker(h *Host, cfg push.Config) *checker {
 	return &checker{
 		host:          h,
 		returnsErrors: cfg.Strict,
+		inTest:        probe.Watching(),
 		seesAll:       isLocal && cfg.Liveness == nil,
 		seed:          maphash.MakeSeed(),
 		limit:         maxChecked,
@@ -144,22 +145,15 @@ func newChecker(h *Host, cfg push.Config) *checker {
 }
 
 // watchedHost implements probe.Host.
-type watchedHost struct{ h *Host }
+type watchedHost struct{ *Host }
 
 func (w watchedHost) HasChecked(account string) bool { return w.Calls(account).Open > 0 }
 
 func (w watchedHost) Calls(account string) probe.Calls {
-	c := w.h.strict
+	c := w.strict
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return *c.calls(account)
-}
-
-func (w watchedHost) Misuses() (list []probe.Misuse) {
-	for _, m := range w.h.Misuses() {
-		list = append(list, probe.Misuse(m))
-	}
-	return list
 }
 
 // calls returns the counts of an account. c.mu must be held.
@@ -564,10 +558,10 @@ type sessionCheck struct {
 	// timeouts is the number of times that the client was late, since it has
 	// last acknowledged all stanzas.
 	timeouts int
-	// justResumed is set from Resumed until the next call.
-	justResumed bool
-	resumedAt   time.Duration
-	isClosed    bool
+	// twiceUntil is the time until which a further call of Resumed is a
+	// mistake. Other calls reset it.
+	twiceUntil time.Duration
+	isClosed   bool
 }
 
 // open checks a call of Open, and returns the checks for its session.
@@ -637,35 +631,6 @@ func (k *sessionCheck) released(closed bool) {
 	}
 }
 
-// sentElement describes the argument of ToClient.
-type sentElement struct {
-	Element
-	kind   push.Kind
-	name   string
-	hash   uint64      // of its text
-	stanza push.Stanza // only set for a message
-	// isUnique is set if no other stanza is equal to it by chance.
-	isUnique bool
-	// isCopy is set if the server need not call Message for it now.
-	isCopy bool
-}
-
-// describe reads the argument of ToClient.
-func (k *sessionCheck) describe(e Element) *sentElement {
-	data := xmlOf(e)
-	t := tagOf(data)
-	sent := &sentElement{Element: e, hash: maphash.Bytes(k.seed, data)}
-	sent.kind, sent.name = kindOf(e)
-	if sent.kind == push.KindMessage {
-		sent.stanza = k.host.stanza(k.account, e)
-	}
-	sent.isUnique = sent.stanza.ID != "" || sent.kind == push.KindIQ && t.id != ""
-	isOwn := addr.Bare(t.from) == k.account || addr.Bare(sent.stanza.From) == k.account
-	// For a delayed message, Message may have been called before a restart.
-	sent.isCopy = isOwn || isDelayed(data)
-	return sent
-}
-
 // hasChanged reports whether the server has changed the last element that it
 // passed to ToClient.
 func (k *sessionCheck) hasChanged() bool {
@@ -675,13 +640,13 @@ func (k *sessionCheck) hasChanged() bool {
 	return previous != nil && maphash.Bytes(k.seed, xmlOf(previous)) != hash
 }
 
-// toClient checks a call of ToClient. The caller must call toClientReturns when
+// toClient checks a call of ToClient. The caller must decrement k.sending when
 // it returns.
-func (k *sessionCheck) toClient(e Element) {
+func (k *sessionCheck) toClient(sent *outgoing) {
 	overlaps := k.sending.Add(1) > 1
 	runtime.Gosched() // so that simultaneous calls overlap more often
 	s := k.s
-	sent := k.describe(e)
+	data := xmlOf(sent.Element)
 	changed := k.hasChanged()
 
 	s.account.mu.Lock()
@@ -692,7 +657,7 @@ func (k *sessionCheck) toClient(e Element) {
 	if sent.kind == push.KindMessage {
 		k.count(messagesToClient, k.account)
 	}
-	k.justResumed = false
+	k.twiceUntil = 0
 	switch {
 	case overlaps:
 		k.report("ToClient-concurrent", "ToClient was called from two goroutines at once; "+
@@ -709,36 +674,41 @@ func (k *sessionCheck) toClient(e Element) {
 		k.sent = nil
 		return
 	}
-	k.checkStanza(sent)
+	k.checkStanza(sent, data)
 }
 
-// checkStanza checks a call of ToClient with a stanza. account.mu and k.mu must
-// be held.
-func (k *sessionCheck) checkStanza(sent *sentElement) {
+// checkStanza checks a call of ToClient with a stanza, whose text is data.
+// account.mu and k.mu must be held.
+func (k *sessionCheck) checkStanza(sent *outgoing, data []byte) {
 	s := k.s
 	now := k.host.now()
+	t := tagOf(data)
+	hash := maphash.Bytes(k.seed, data)
+	isOwn := addr.Bare(t.from) == k.account || addr.Bare(sent.stanza.From) == k.account
 	// The server may deliver the queue of an ended session to this one.
 	m := s.account.find(&sent.stanza, now, func(m *message) bool { return m.left })
-	isCopy := sent.isCopy || m != nil && m.left
+	// The server need not call Message for a copy. For a delayed message, it
+	// may have done so before a restart.
+	isCopy := isOwn || isDelayed(data) || m != nil && m.left
 	isResent := len(s.peek().repeats) > 0
 
-	isSameAgain := k.sent != nil && sent.hash == k.sentHash && now-k.sentAt < atOnce
-	if isSameAgain && sent.isUnique && !isResent && (sent.kind == push.KindIQ || !isCopy) {
+	// Other stanzas can be equal by chance, or be sent twice on purpose.
+	isUnique := sent.stanza.ID != "" && !isCopy || sent.kind == push.KindIQ && t.id != ""
+	isSameAgain := k.sent != nil && hash == k.sentHash && now-k.sentAt < atOnce
+	if isSameAgain && isUnique && !isResent {
 		k.report("ToClient-twice",
 			"a stanza was passed to ToClient twice, so acknowledgements are misread; "+
 				"call ToClient once, and Resumed before the queue is sent again")
 	}
 	if s.counting {
 		k.sent = sent.Element
-		k.sentHash = sent.hash
+		k.sentHash = hash
 		k.sentAt = now
 	}
 	if k.seesAll && !isCopy && !isResent && !s.restored {
 		k.checkCopy(k.account, &sent.stanza)
 	}
 }
-
-func (k *sessionCheck) toClientReturns() { k.sending.Add(-1) }
 
 // fromClient checks a call of FromClient.
 func (k *sessionCheck) fromClient(data []byte) {
@@ -752,7 +722,7 @@ func (k *sessionCheck) fromClient(data []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.count(calledFromClient, k.account)
-	k.justResumed = false
+	k.twiceUntil = 0
 	hash := maphash.Bytes(k.seed, data)
 	switch {
 	case k.isClosed:
@@ -861,7 +831,7 @@ func (k *sessionCheck) disconnected() {
 	}
 	defer k.mu.Unlock()
 	k.count(calledDisconnected, k.account)
-	k.justResumed = false
+	k.twiceUntil = 0
 	switch s := k.s; {
 	case s.disconnected && !s.restored:
 		k.report("Disconnected-twice", "Disconnected was called for a disconnected session; "+
@@ -882,7 +852,7 @@ func (k *sessionCheck) resumed(h uint32) {
 	k.checkNumber(h)
 	k.timeouts = 0
 	switch s := k.s; {
-	case k.justResumed && k.host.now()-k.resumedAt < atOnce:
+	case k.host.now() < k.twiceUntil:
 		k.report("Resumed-twice", "Resumed was called twice; call it once for each resumption")
 	case !s.disconnected && !s.restored:
 		// A client can resume its session before the server notices the loss.
@@ -893,6 +863,5 @@ func (k *sessionCheck) resumed(h uint32) {
 					"so devices are notified late; call it when a connection is lost")
 		}
 	}
-	k.justResumed = true
-	k.resumedAt = k.host.now()
+	k.twiceUntil = k.host.now() + atOnce
 }

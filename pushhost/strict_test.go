@@ -379,8 +379,8 @@ func TestStrictInformsIntegration(t *testing.T) {
 		require.Equal(w, want, seen.Calls(juliet))
 
 		s.FromClient(ack(1))
-		require.Len(w, seen.Misuses(), 1)
-		require.Equal(w, "FromClient-late", seen.Misuses()[0].Kind)
+		require.Len(w, w.Misuses(), 1)
+		require.Equal(w, "FromClient-late", w.Misuses()[0].Kind)
 		require.NoError(w, w.Close(w.Context()))
 		w.start()
 	})

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/probe"
 )
@@ -522,6 +523,9 @@ func (s *story) findMissingCall() {
 	}
 }
 
+// withMisuses is implemented by each probe.Engine.
+type withMisuses interface{ Misuses() []push.MisuseStatus }
+
 // checkMisuses reports the mistakes that the server's Engines and Hosts have
 // found. It returns whether there are any.
 func (s *story) checkMisuses(created probe.Created) (found bool) {
@@ -529,7 +533,7 @@ func (s *story) checkMisuses(created probe.Created) (found bool) {
 		if !s.isUsed(e) {
 			return
 		}
-		for _, m := range e.Misuses() {
+		for _, m := range e.(withMisuses).Misuses() {
 			s.Errorf("the server uses %s wrongly, %d times (%s): %s", what, m.Times, m.Kind, m.Last)
 			found = true
 		}
@@ -549,6 +553,6 @@ func (s *story) checkMisuses(created probe.Created) (found bool) {
 // misusesPushhost reports whether the server's Host has found a mistake so far.
 func (s *story) misusesPushhost() bool {
 	return slices.ContainsFunc(s.started.Hosts, func(h probe.Host) bool {
-		return s.isUsed(h) && len(h.Misuses()) > 0
+		return s.isUsed(h) && len(h.(withMisuses).Misuses()) > 0
 	})
 }

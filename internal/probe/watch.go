@@ -6,10 +6,9 @@ import "sync"
 // that it tests. The server creates them itself, from a Config that the test
 // never sees. So they can only be found through a list for the whole process.
 
-// Engine is a push.Engine that checks how it is used.
+// Engine is a push.Engine that checks how it is used. It also has the method
+// Misuses, whose result this package cannot import.
 type Engine interface {
-	// Misuses returns the mistakes of the server so far.
-	Misuses() []Misuse
 	// HasChecked reports whether the server has used it for an account.
 	HasChecked(account string) bool
 }
@@ -19,13 +18,6 @@ type Host interface {
 	Engine
 	// Calls returns the calls that the server has made for an account.
 	Calls(account string) Calls
-}
-
-// Misuse has the fields of push.MisuseStatus.
-type Misuse struct {
-	Kind  string
-	Times uint64
-	Last  string
 }
 
 // Calls counts the calls that a server has made of package pushhost for one
