@@ -235,50 +235,33 @@ func xmlOf(e Element) []byte {
 		return e.text()
 	}
 	r := tokensOf(e)
-	if r == nil {
-		return nil
-	}
-	var w elementWriter
-	for w.Len() <= push.MaxStanzaBytes {
+	var b bytes.Buffer
+	// open contains the stream, and then the elements that have not ended.
+	open := []xml.Name{{}}
+	for r != nil && b.Len() <= push.MaxStanzaBytes {
+		parent := open[len(open)-1]
 		t, err := r.Token()
-		if t == nil {
+		switch t := t.(type) {
+		case xml.StartElement:
+			open = append(open, writeStart(&b, t, parent.Space))
+		case xml.CharData:
+			if len(open) > 1 {
+				_ = xml.EscapeText(&b, t)
+			}
+		case xml.EndElement:
+			if len(open) > 1 {
+				b.WriteString("</" + parent.Local + ">")
+				open = open[:len(open)-1]
+			}
+			if len(open) == 1 {
+				return b.Bytes()
+			}
+		}
+		if t == nil || err != nil {
 			break
 		}
-		done := w.writeToken(t)
-		if done || err != nil {
-			break
-		}
 	}
-	return w.Bytes()
-}
-
-// elementWriter writes the tokens of one element.
-type elementWriter struct {
-	bytes.Buffer
-	open []xml.Name // the elements that have not ended, outermost first
-}
-
-// writeToken writes a token, and reports whether the element has ended.
-func (w *elementWriter) writeToken(t xml.Token) (done bool) {
-	var parent xml.Name
-	if len(w.open) > 0 {
-		parent = w.open[len(w.open)-1]
-	}
-	switch t := t.(type) {
-	case xml.StartElement:
-		w.open = append(w.open, writeStart(&w.Buffer, t, parent.Space))
-	case xml.CharData:
-		if len(w.open) > 0 {
-			_ = xml.EscapeText(w, t)
-		}
-	case xml.EndElement:
-		if len(w.open) > 0 {
-			w.WriteString("</" + parent.Local + ">")
-			w.open = w.open[:len(w.open)-1]
-		}
-		return len(w.open) == 0
-	}
-	return false
+	return b.Bytes()
 }
 
 // writeStart writes a start tag, and returns the name of its element. The

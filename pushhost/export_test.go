@@ -14,7 +14,7 @@ func (h *Host) Sizes() map[string]int {
 		if a.steps != nil {
 			sizes["steps"] += len(a.steps.pending)
 		}
-		sizes["messages"] += a.recent.len()
+		sizes["messages"] += len(a.recent.all())
 		sizes["rooms"] += len(a.rooms)
 		for _, s := range a.sessions {
 			sizes["entries"] += len(s.entries)

@@ -124,7 +124,8 @@ type Host struct {
 	hostCode    *hostcall.Func // recovers from panics in the package's goroutines
 	strict      *checker       // nil without Config.Strict
 	started     time.Time
-	closed      atomic.Bool
+	closed      atomic.Bool // set when Close begins
+	hasClosed   atomic.Bool // set when Close returns
 	accounts    accountTable
 	// seesRequests is set if the server passes its <r/> to ToClient.
 	seesRequests atomic.Bool
@@ -402,7 +403,7 @@ func (h *Host) Close(ctx context.Context) error {
 			errs = append(errs, misuseError(m))
 		}
 	}
-	h.strict.closed()
+	h.hasClosed.Store(true)
 	return errors.Join(errs...)
 }
 

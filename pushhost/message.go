@@ -240,8 +240,11 @@ func (a *accountState) offlineEvent(st *push.Stanza) push.Event {
 	if m.left && m.received {
 		return nil
 	}
+	// The event notifies the devices, so their sessions no longer wait for m.
 	for _, s := range a.sessions {
-		s.storedOffline(m)
+		if s.removeMissed(func(o *missed) bool { return o.message == m }) != nil {
+			s.hasMissedSome = true
+		}
 	}
 	st.ID = m.ensureID(nil)
 	return push.Offline{Account: a.jid, Stanza: a.withNicks(*st, a.nicksIn)}
@@ -414,7 +417,7 @@ func (a *accountState) remember(m *message, until time.Duration) {
 	if a.sweepAt == 0 {
 		a.planSweep()
 	}
-	if a.recent.len() >= maxRecent {
+	if 1+len(a.recent.more) >= maxRecent {
 		a.recent = messageIndex{}
 	}
 	newest := a.recent.newest(m.key)
@@ -448,7 +451,7 @@ func (a *accountState) sweep(now time.Duration) {
 		}
 	}
 	a.sweepAt = 0
-	if a.recent.len() > 0 {
+	if a.recent.one != nil {
 		a.planSweep()
 	}
 }
@@ -493,14 +496,6 @@ func (x *messageIndex) set(m *message) {
 	default:
 		x.more[m.key] = m
 	}
-}
-
-// len returns the number of keys.
-func (x *messageIndex) len() int {
-	if x.one == nil {
-		return 0
-	}
-	return len(x.more) + 1
 }
 
 // all returns the newest message of each key.

@@ -155,14 +155,6 @@ func (s *Session) deliveredPrivately(st *push.Stanza, now time.Duration) {
 	})
 }
 
-// storedOffline is called when the server stores m offline. That notifies the
-// device, so the session no longer waits for m.
-func (s *Session) storedOffline(m *message) {
-	if s.removeMissed(func(o *missed) bool { return o.message == m }) != nil {
-		s.hasMissedSome = true
-	}
-}
-
 // checkMissed reports the messages whose time has come.
 func (s *Session) checkMissed(now time.Duration) {
 	var stanzas []push.Stanza
@@ -175,12 +167,6 @@ func (s *Session) checkMissed(now time.Duration) {
 		return due
 	})
 	s.reportMissed(stanzas)
-}
-
-// forgetNotified is called when the session is resumed. It removes the messages
-// that the Engine has notified the device of. They could now notify again.
-func (s *Session) forgetNotified(now time.Duration) {
-	s.dropMissed(func(o *missed) bool { return o.asleep && !o.message.isFresh(now) })
 }
 
 // takeMissed is called when the connection ends. It returns the messages that

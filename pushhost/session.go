@@ -267,7 +267,10 @@ func (s *Session) Resumed(h uint32) {
 func (s *Session) reconnect(h uint32) {
 	s.disconnected = false
 	s.restored = false
-	s.forgetNotified(s.account.host.now())
+	// The Engine has notified the device of these messages. They could now
+	// notify it again.
+	now := s.account.host.now()
+	s.dropMissed(func(o *missed) bool { return o.asleep && !o.message.isFresh(now) })
 	s.account.raise(push.HibernationEnd{Session: s.ID()})
 	// A client that has lost its latest count continues with the lower one. If
 	// the server accepts that, the client's numbers are the ones that count.

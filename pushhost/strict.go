@@ -81,15 +81,13 @@ type checker struct {
 	examples [numCounts]string
 	// firstUndelivered is the time of the first of the undeliveredMessages.
 	firstUndelivered time.Duration
-	// isHostClosed is set when Host.Close has returned.
-	isHostClosed bool
 	// messages contains the messages, by their contentID.
 	messages map[messageKey]*messageCheck
 	// archived contains the contentKey of recent messages, by their archive ID.
 	archived map[messageKey]uint64
 	accounts map[string]*probe.Calls
 	// unclosed contains the sessions for which the server has called none of
-	// Close, Move and State. The value is set if the package has ended it.
+	// Close, Move and State.
 	unclosed map[*sessionCheck]bool
 }
 
@@ -201,22 +199,11 @@ func ofAccount(account, text string) string {
 	return fmt.Sprintf("account %q: %s", words.Cut(account, 100), text)
 }
 
-// closed is called when Host.Close returns. Until then, a server cannot always
-// keep messages from arriving.
-func (c *checker) closed() {
-	if c.lock() {
-		defer c.mu.Unlock()
-		c.isHostClosed = true
-	}
-}
-
-// afterClose is called if the server calls a method of a closed Host.
+// afterClose is called if the server calls a method of a closed Host. Until
+// Host.Close returns, a server cannot always keep messages from arriving.
 func (c *checker) afterClose(account, method string) {
-	if !c.lock() {
-		return
-	}
-	defer c.mu.Unlock()
-	if c.isHostClosed {
+	if c != nil && c.host.hasClosed.Load() && c.lock() {
+		defer c.mu.Unlock()
 		c.reportFor(account, method+"-late",
 			"%s was called after Host.Close; close the clients' streams first", method)
 	}
@@ -301,8 +288,8 @@ func (c *checker) closing() {
 		"ToClient was never called; "+callToClient)
 	// Host.Close ends the remaining sessions. But in a test, clients log out.
 	neverCloses := c.inTest && c.counts[calledClose] == 0 && len(c.unclosed) >= tooOften
-	for k, ended := range c.unclosed {
-		if ended || neverCloses {
+	for k := range c.unclosed {
+		if k.isReplaced || neverCloses {
 			c.reportFor(k.account, "Close-missing", "Session.Close was not called for %q; "+
 				"call it when a session ends, also if it is replaced or not resumed, "+
 				"and call Open only once for each session", words.Cut(k.s.jid, 100))
@@ -411,10 +398,15 @@ func (c *checker) message(a *accountState, archiveID string, st *push.Stanza) {
 	if isIncoming && hasSession {
 		c.count(deliverableMessages, a.jid)
 	}
-	if !m.reported {
+	switch {
+	case !m.reported:
 		c.checkEarlierCopy(a.jid, archiveID, m)
-	} else if a.losses == nil { // after an error, the server may repeat a call
-		c.checkRepeatedCall(a.jid, archiveID, m)
+	case a.losses != nil: // after an error, the server may repeat a call
+	// A server may send a message again on purpose, but not at once.
+	case archiveID != "" && archiveID == m.archiveID && c.host.now()-m.reportedAt < maxMessageDelay:
+		c.reportFor(a.jid, "Message-twice", "Message was called twice for the message %q; "+
+			"call it once for each account, and give each message its own archive ID",
+			words.Cut(archiveID, 64))
 	}
 	m.reported = true
 	m.reportedAt = c.host.now()
@@ -471,17 +463,6 @@ func (c *checker) checkArchiveID(account, archiveID string, st *push.Stanza) {
 		clear(c.archived)
 	}
 	c.archived[key] = content
-}
-
-// checkRepeatedCall checks a call of Message for a message that equals an
-// earlier one. A server may send a message again on purpose, but not at once.
-// c.mu must be held.
-func (c *checker) checkRepeatedCall(account, archiveID string, m *messageCheck) {
-	if archiveID != "" && archiveID == m.archiveID && c.host.now()-m.reportedAt < maxMessageDelay {
-		c.reportFor(account, "Message-twice", "Message was called twice for the message %q; "+
-			"call it once for each account, and give each message its own archive ID",
-			words.Cut(archiveID, 64))
-	}
 }
 
 // checkEarlierCopy checks the first call of Message for a message. ToClient may
@@ -561,7 +542,8 @@ type sessionCheck struct {
 	// twiceUntil is the time until which a further call of Resumed is a
 	// mistake. Other calls reset it.
 	twiceUntil time.Duration
-	isClosed   bool
+	isClosed   bool // the server has called Close
+	isReplaced bool // the package has ended the session
 }
 
 // open checks a call of Open, and returns the checks for its session.
@@ -581,7 +563,7 @@ func (c *checker) open(s *Session, account string, client *Client) *sessionCheck
 	}
 	c.calls(account).Open++
 	if len(c.unclosed) < c.limit {
-		c.unclosed[k] = false
+		c.unclosed[k] = true
 	}
 	return k
 }
@@ -611,9 +593,7 @@ func (k *sessionCheck) unusableState() {
 func (k *sessionCheck) replaced() {
 	if k.lock() {
 		defer k.mu.Unlock()
-		if _, ok := k.unclosed[k]; ok {
-			k.unclosed[k] = true
-		}
+		k.isReplaced = true
 	}
 }
 
@@ -623,21 +603,12 @@ func (k *sessionCheck) released(closed bool) {
 	if k.lock() {
 		defer k.mu.Unlock()
 		k.count(calledClose, k.account)
-		if _, ok := k.unclosed[k]; ok {
+		if k.unclosed[k] {
 			k.calls(k.account).Close++
 		}
 		k.isClosed = k.isClosed || closed
 		delete(k.unclosed, k)
 	}
-}
-
-// hasChanged reports whether the server has changed the last element that it
-// passed to ToClient.
-func (k *sessionCheck) hasChanged() bool {
-	k.mu.Lock()
-	previous, hash := k.sent, k.sentHash
-	k.mu.Unlock()
-	return previous != nil && maphash.Bytes(k.seed, xmlOf(previous)) != hash
 }
 
 // toClient checks a call of ToClient. The caller must decrement k.sending when
@@ -647,7 +618,10 @@ func (k *sessionCheck) toClient(sent *outgoing) {
 	runtime.Gosched() // so that simultaneous calls overlap more often
 	s := k.s
 	data := xmlOf(sent.Element)
-	changed := k.hasChanged()
+	k.mu.Lock()
+	previous, hash := k.sent, k.sentHash
+	k.mu.Unlock()
+	changed := previous != nil && maphash.Bytes(k.seed, xmlOf(previous)) != hash
 
 	s.account.mu.Lock()
 	defer s.account.mu.Unlock()
