@@ -598,7 +598,8 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 	if len(en.rareFields().closedBeforeLoad) == 0 {
 		return
 	}
-	if !en.storeQueue.pausesReads() && !e.storeStats.isFailing() && e.reads.Waiting() < 3*storeSlots {
+	isBusy := e.reads.Waiting() >= 3*storeSlots
+	if !isBusy && !en.storeQueue.pausesReads() && !e.storeStats.isFailing() {
 		e.startRead(en)
 	}
 }

@@ -243,7 +243,9 @@ func (e *Engine) callDecisionHooks(ctx context.Context, en *entry, ev Event,
 	}
 	name := en.name
 	if _, n := subjectAndNeeds(ev); n&needsOtherNodes != 0 && e.cfg.Liveness != nil {
-		ask := func(ctx context.Context) ([]Key, error) { return e.cfg.Liveness.Elsewhere(ctx, name) }
+		ask := func(ctx context.Context) ([]Key, error) {
+			return e.cfg.Liveness.Elsewhere(ctx, name)
+		}
 		withoutLock(func() {
 			f.Elsewhere, _ = askHook(ctx, &e.hostCode, &e.hooks.liveness, name, ask)
 		})
@@ -447,8 +449,9 @@ func (h *hostCode) record(account string, level slog.Level, text string, attrs .
 // logPanic logs the first panic of a hook.
 func (h *hostCode) logPanic(hook, panicked, stack string) {
 	const text = "push: the host's code panicked; later panics of this hook are only counted"
-	h.record("", slog.LevelError, text, slog.String("hook", hook),
-		slog.String("panic", words.Cut(panicked, 200)), slog.String("stack", stack))
+	post(&h.hooks.logger, "", func() {
+		h.log.Error(text, "hook", hook, "panic", words.Cut(panicked, 200), "stack", stack)
+	})
 }
 
 // logSummary logs the number of failures that were not logged one by one. It

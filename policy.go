@@ -25,14 +25,13 @@ import (
 // Policy adjusts the rules. The zero value is the default policy, which suits
 // most servers. The settings that operators change come first, up to MaxResume.
 // [Policy.Set], [Policy.SetMap] and [Policy.SetEnv] read settings from flags,
-// files and the environment. [Operating a server with push] explains them to
-// operators.
+// files and the environment. The [operator's guide] explains them.
 //
 // If a duration or number is zero, the default in the field's comment is used.
 // A negative value turns a setting off if the comment says so, and is otherwise
 // an error. Durations of more than ten years are shortened to ten years.
 //
-// [Operating a server with push]: https://github.com/xmpp-push/push/blob/main/docs/operators.md#settings
+// [operator's guide]: https://github.com/xmpp-push/push/blob/main/docs/operators.md#settings
 type Policy struct {
 	// The settings from here to MaxResume are those that operators change.
 	//

@@ -165,7 +165,9 @@ func (q *steps) drop() step {
 		return s.rank != rankCall && removalLimit(s.event) == 0
 	})
 	if i < 0 {
-		i = slices.IndexFunc(q.pending, func(s step) bool { return removalLimit(s.event) < maxRemovals })
+		i = slices.IndexFunc(q.pending, func(s step) bool {
+			return removalLimit(s.event) < maxRemovals
+		})
 	}
 	if i > 0 {
 		other := q.pending[i]

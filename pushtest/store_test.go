@@ -26,7 +26,6 @@ var faults = map[string]string{
 	"fields are sorted":                                   "options are kept verbatim",
 	"Enable keeps Health":                                 "enable stores the result of Enroll",
 	"Enable replaces Health":                              "enable stores the result of Enroll",
-	"Enable always replaces the time":                     "enable stores the result of Enroll",
 	"Enable replaces the whole registration":              "enable stores the result of Enroll",
 	"Enable ignores other registrations":                  "enables at the limit keep their order",
 	"Enable returns the registrations after the change":   "enable returns the registrations before it",
@@ -175,8 +174,6 @@ func (s *faulty) Enable(ctx context.Context, r push.Registration,
 			rs[i].Health = old.Health
 		case s.is("Enable replaces Health"):
 			rs[i].Health = r.Health
-		case s.is("Enable always replaces the time"):
-			rs[i].Enabled = r.Enabled
 		case s.is("Enable replaces the whole registration"):
 			rs[i] = r
 		}

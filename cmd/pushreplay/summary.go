@@ -103,8 +103,8 @@ func (v *textView) end(missing, differences int) {
 	if v.filtered {
 		title = "Summary of the selected lines"
 	}
-	fmt.Fprintf(w, "\n%s  %s on %s in %v\n", c.paint(c.bold, title), words.Plural(s.events, "event"),
-		words.Plural(len(s.accounts), "account"),
+	fmt.Fprintf(w, "\n%s  %s on %s in %v\n", c.paint(c.bold, title),
+		words.Plural(s.events, "event"), words.Plural(len(s.accounts), "account"),
 		(time.Duration(s.last-s.first) * time.Millisecond).Round(time.Second))
 	total := s.publishes["urgent"] + s.publishes["important"] + s.publishes["plain"]
 	publishes := words.Plural(total, "publish", "publishes")

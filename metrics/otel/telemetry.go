@@ -30,6 +30,7 @@
 package pushotel
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -100,7 +101,7 @@ func New(cfg Config) (*Telemetry, error) {
 		flights: make(map[flight]trace.Span),
 		parents: make(map[string][]parent),
 	}
-	t.sources.NameServices(cfg.Services, cfg.MaxServices)
+	t.sources.NameServices(cfg.Services, cmp.Or(cfg.MaxServices, 20))
 	t.byVerdict.New = withVerdict
 	if cfg.Meter == nil {
 		return t, nil

@@ -18,6 +18,7 @@
 package pushprometheus
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -90,7 +91,7 @@ func New(cfg Config) *Metrics {
 		descs:   make(map[string]*prometheus.Desc),
 		byEvent: make(map[string]prometheus.Counter),
 	}
-	m.sources.NameServices(cfg.Services, cfg.MaxServices)
+	m.sources.NameServices(cfg.Services, cmp.Or(cfg.MaxServices, 20))
 	m.byVerdict.New = m.verdictCounter
 	if !utf8.ValidString(cfg.Namespace) {
 		m.invalid = prometheus.NewInvalidDesc(

@@ -51,7 +51,6 @@ SessionStatus trace:Writer.Account
 SessionStatus trace:restore
 
 Health        Update.Apply
-Health        healthUpdate.add
 Health        cluster/jetstream:storeWithHealth
 Health        store/sql:Store.Revive Succeeded
 Health        store/sql:Store.Update
@@ -60,7 +59,6 @@ Health        trace:Reader.account
 Health        trace:Writer.Account
 Health        trace:sameHealth
 Update        Update.Apply
-Update        healthUpdate.add
 
 Features                 Features.Content
 Features                 featuresOf

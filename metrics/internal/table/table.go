@@ -4,7 +4,6 @@
 package table
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -196,7 +195,7 @@ type Sources struct {
 // Config.
 func (s *Sources) NameServices(listed []string, limit int) {
 	s.Services.Listed = addr.PreparedAll(listed)
-	s.Services.Max = max(cmp.Or(limit, 20), 0)
+	s.Services.Max = max(limit, 0)
 }
 
 // The exporters declare these interfaces too, for their documentation.
