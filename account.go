@@ -559,17 +559,30 @@ func (r *registration) drop(batches []batch, reason Reason, detail string, e *Ef
 
 // forgetDropped is called for each stanza of a dropped notification.
 func (r *registration) forgetDropped(hash uint64, reason Reason) {
+	if r.pace.isWaiting(hash) { // a repetition has taken its place
+		r.undoRepeat(hash)
+		return
+	}
 	r.uncount(hash)
 	switch reason {
 	case ReasonAcknowledged, ReasonRead, ReasonRetracted, ReasonCallEnded, ReasonProbablyRang:
 		return // the device need not be notified again
 	default:
 	}
-	if s := r.notified.Find(hash); s != nil && s.Repeats > 0 {
-		s.Repeats-- // only the repetition was dropped
-		return
+	if !r.undoRepeat(hash) {
+		r.notified.Forget(hash)
 	}
-	r.notified.Forget(hash)
+}
+
+// undoRepeat is called if a notification of a stanza has not reached the
+// device, and so must not count towards maxRepeats. It reports whether the
+// stanza has another notification, which was accepted or is pending.
+func (r *registration) undoRepeat(hash uint64) bool {
+	if s := r.notified.Find(hash); s != nil && s.Repeats > 0 {
+		s.Repeats--
+		return true
+	}
+	return r.pace.isWaiting(hash)
 }
 
 // sortUnique sorts a list and removes duplicates.

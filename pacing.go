@@ -826,7 +826,6 @@ func (p *pacer) cancelRetry(hash uint64) {
 		f := &p.flight[i]
 		for j, n := range f.stanzas {
 			if n.idHash() == hash {
-				f.stanzas[j].hash &= classBits // the waiting stanza has the ID now
 				f.cancelStanza(j, ReasonToldAgain)
 			}
 		}

@@ -369,7 +369,8 @@ func (b *batch) selectStanzas(classes classSet, match func(pendingStanza) bool) 
 }
 
 // countWithoutID returns the number of stanzas of class c that came without an
-// ID. Several of them can share an entry, so it subtracts the other stanzas.
+// ID. Several of them can share an entry, so it subtracts the other stanzas. In
+// old snapshots, a cancelled stanza can lack its ID.
 func (b *batch) countWithoutID(c Class) int32 {
 	count := b.count[c]
 	for _, n := range b.stanzas {

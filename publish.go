@@ -326,9 +326,8 @@ func (r *registration) markRejected() {
 	r.undoAlerts()
 	for i := range r.pace.flight {
 		for _, n := range r.pace.flight[i].stanzas {
-			if n.hasID() && r.isOutstanding(n.idHash()) {
-				s := r.notified.Find(n.idHash())
-				s.Rejected = s.Repeats == 0 // otherwise an earlier publish has succeeded
+			if h := n.idHash(); n.hasID() && r.isOutstanding(h) {
+				r.notified.Find(h).Rejected = !r.undoRepeat(h)
 			}
 		}
 	}

@@ -570,8 +570,8 @@ func TestLostReply(t *testing.T) {
 	assert.Contains(t, read(t, d, v.wait(t, 2)[1].body), "Soft!")
 }
 
-// TestPartlyAccepted lets the service refuse every second request.
-func TestPartlyAccepted(t *testing.T) {
+// TestAcceptedPartsAreNotRepeated lets the service refuse every second request.
+func TestAcceptedPartsAreNotRepeated(t *testing.T) {
 	v, d := newVendor(t), device.New()
 	v.answers(func(w http.ResponseWriter, _ *http.Request) {
 		if len(v.all())%2 == 0 {
