@@ -381,7 +381,7 @@ func (e *Engine) restoreAll() {
 			}
 			return
 		}
-		e.warn("push: stored notifications cannot be read", "", err)
+		e.warnInBackground("push: stored notifications cannot be read", "", err)
 		select {
 		case <-time.After(retryIn(n)):
 		case <-closing: // one try at once, while Close can still use the result
@@ -417,7 +417,8 @@ func (e *Engine) restoreOne(k Kept) {
 	now := e.now()
 	a, err := RestoreAccount(k.Account, e.policy, k.State)
 	if err != nil {
-		e.warn("push: stored notifications of an account cannot be read", k.Account, err)
+		const message = "push: stored notifications of an account cannot be read"
+		e.warnInBackground(message, k.Account, err)
 		e.restoring.failed.Add(1)
 		return
 	}

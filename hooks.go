@@ -468,10 +468,19 @@ func (h *hostCode) logSummary(ctx context.Context, s summary.Summary) {
 // Logger. If there are many with the same text, most of them only appear in a
 // summary.
 func (h *hostCode) warn(text, account string, err error) {
-	if h.cfg.Logger != nil && h.warnings.Admit(text, err) {
-		h.record(account, slog.LevelWarn, text, slog.Any("error", err))
+	if h.warnInBackground(text, account, err) {
 		h.hooks.logger.Wait(h.ctx, account)
 	}
+}
+
+// warnInBackground is like warn, for a caller that other accounts wait for. It
+// reports whether it has added a record.
+func (h *hostCode) warnInBackground(text, account string, err error) bool {
+	if h.cfg.Logger == nil || !h.warnings.Admit(text, err) {
+		return false
+	}
+	h.record(account, slog.LevelWarn, text, slog.Any("error", err))
+	return true
 }
 
 // logEffects logs the changes of registrations, and the dropped notifications.

@@ -395,9 +395,7 @@ func (h *Host) Close(ctx context.Context) error {
 			"that the Engine has not accepted; they notify nobody", n))
 	}
 	errs = append(errs, h.engine.Close(ctx))
-	for _, s := range h.failures.Flush() {
-		h.logSummary(s)
-	}
+	h.flushLog(ctx)
 	if h.strict != nil && h.strict.returnsErrors {
 		for _, m := range h.Misuses() {
 			errs = append(errs, misuseError(m))

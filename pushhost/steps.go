@@ -322,6 +322,21 @@ func (h *Host) logSummary(s summary.Summary) {
 	h.log.LogAttrs(context.Background(), slog.LevelError, s.Text(), s.Attrs()...)
 }
 
+// flushLog logs the last summaries. It waits for the Logger until ctx ends.
+func (h *Host) flushLog(ctx context.Context) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for _, s := range h.failures.Flush() {
+			h.logSummary(s)
+		}
+	}()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+}
+
 // A server can send a message to a million accounts in some seconds. A worker
 // for each of them would need many gigabytes. So the number of workers is
 // limited, and further accounts wait in line.

@@ -275,6 +275,9 @@ func Ask[T any](
 	do func(ctx context.Context) (T, error),
 ) (T, error) {
 	var none T
+	if err := ctx.Err(); err != nil {
+		return none, f.Error(err)
+	}
 	work := line.WorkOf(ctx)
 	if work != nil && work.TimedOut[f.Name].After(work.Since) {
 		f.Skip()

@@ -68,6 +68,7 @@ type Publish struct {
 	prev, next *Publish  // its neighbours in its lane
 	began      time.Time // when it got its slot
 	lent       bool      // it has lent its slot, and has not got another one
+	isExtra    bool      // takeExtra has returned it
 }
 
 // A list links the publishes of a lane. Unlike that of container/list, it needs
@@ -208,8 +209,7 @@ func (q *Queue) newest(lane Lane) *Publish {
 // Lend frees the slot of a publish that is not ready to be sent. A publish
 // keeps its slot if it tests a broken service, or if takeExtra has returned it.
 func (q *Queue) Lend(p *Publish) {
-	isExtra := p.Lane != Call && q.Gate.InFlight() > q.Slots
-	if slices.Contains(q.sent, p) && !q.Gate.Broken() && !isExtra {
+	if slices.Contains(q.sent, p) && !q.Gate.Broken() && !p.isExtra {
 		q.release(p)
 		p.lent = true
 		q.lent++
@@ -295,6 +295,7 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	}
 	q.Gate.AdmitCall() // there is room, as checked above
 	q.extraAt = now
+	newest.isExtra = true
 	return q.take(newest, now), time.Time{}
 }
 

@@ -114,13 +114,17 @@ func (u *user) owe(m *message, c *client) {
 	if c.session != nil && !(c.cut && f.queued) {
 		f.debt.within += ackTimeout
 	}
+	// A missed call is a message. The device can only fetch it from an archive.
+	if m.isCall && !m.archived && !f.queued && c.session != nil {
+		f.debt.waivedAt = u.now() + time.Minute
+	}
 	d.debts = append(d.debts, f.debt)
 }
 
 // waive records that the device need not be notified any more.
 func (u *user) waive(f *fate) {
 	if f.debt != nil {
-		f.debt.waivedAt = u.now()
+		f.debt.waivedAt = min(f.debt.waivedAt, u.now())
 	}
 	f.debt = nil
 	f.untilEnd = false
@@ -270,21 +274,25 @@ func (u *user) mayRingAgain(c *client, progress time.Duration) {
 // loggedIn records that the client fetches what it has missed.
 func (u *user) loggedIn(c *client) {
 	for _, m := range u.messages {
-		f := m.fates[c.name]
-		// If it then misses another copy, it can be notified again.
-		m.mayRepeat = m.mayRepeat || !f.arrived && f.reasons != nil
-		u.waive(f)
+		u.mayFetch(m, c)
 	}
 }
 
-// resumed records that the client gets new time to acknowledge its queue. It
-// needs no notification to fetch other messages, because it is awake.
+// mayFetch records that the client is awake, and can fetch a message. If it
+// leaves without it, or misses another copy, it can be notified again.
+func (u *user) mayFetch(m *message, c *client) {
+	f := m.fates[c.name]
+	m.mayRepeat = m.mayRepeat || !f.arrived && f.reasons != nil
+	u.waive(f)
+}
+
+// resumed records that the client gets new time to acknowledge its queue.
 func (u *user) resumed(c *client) {
 	for _, m := range u.messages {
 		if f := m.fates[c.name]; f.queued || f.fetched {
 			u.oweAnew(m, c)
 		} else {
-			u.waive(f)
+			u.mayFetch(m, c)
 		}
 	}
 }

@@ -99,8 +99,10 @@ func (d *device) published(pub *publish, n *push.Notification, err error, isIgno
 	case err == nil:
 		pub.accepted = true
 		pub.mayRepeat = n.Class == push.ClassUrgent && time.Since(n.Since) >= time.Minute
-		d.failingSince = 0
-		return
+		if !pub.mayRepeat { // otherwise the reply has counted as missing
+			d.failingSince = 0
+			return
+		}
 	case err == replies["says gone"]:
 		d.doubt()
 	case isIgnored:
@@ -108,7 +110,7 @@ func (d *device) published(pub *publish, n *push.Notification, err error, isIgno
 	case !errors.As(err, &reply):
 		d.line(d.service+" is silent").full.add(now, now+servicePause)
 	}
-	d.failingSince = cmp.Or(d.failingSince, now)
+	d.failingSince = cmp.Or(d.failingSince, pub.from)
 	d.backoff.add(now, now+min(max((now-d.failingSince)/4, 5*time.Minute), time.Hour))
 }
 
@@ -139,8 +141,8 @@ func (u *user) stopped(e *ending) {
 // without knowing which messages have notified.
 func (p *process) keptFailed(call span) {
 	p.keptCalls++
-	if p.keptCalls == 1 {
-		p.starting.add(call.from, min(call.to, call.from+storeTurn)+time.Second)
+	if p.keptCalls <= 2 {
+		p.starting.add(call.from, min(call.to+time.Second, p.startedAt+storeTurn))
 	}
 	if p.keptCalls == 1 && call.to < call.from+storeTurn {
 		return

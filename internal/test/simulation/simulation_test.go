@@ -59,21 +59,32 @@ func TestSimulation(t *testing.T) {
 	default:
 		count = 300
 	}
-	log.SetOutput(io.Discard) // without a Logger, pushhost logs panics there
 	end := time.Now().Add(*timeLimit)
 	for seed := *firstSeed; seed < *firstSeed+count && time.Now().Before(end); seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			p := newPlan(seed)
-			if *only != "all" {
-				p.troubles = slices.DeleteFunc(p.troubles, func(tr trouble) bool {
-					return !slices.Contains(strings.Split(*only, ","), strconv.Itoa(tr.number))
-				})
-			}
-			for _, b := range p.play(t) {
-				t.Error(p.shrink(t, b))
-			}
-		})
+		playSeed(t, seed)
 	}
+}
+
+// TestRareSeeds plays seeds that have found faults which few others find.
+func TestRareSeeds(t *testing.T) {
+	for _, seed := range []uint64{1914, 2483, 3613, 4125} {
+		playSeed(t, seed)
+	}
+}
+
+func playSeed(t *testing.T, seed uint64) {
+	log.SetOutput(io.Discard) // without a Logger, pushhost logs panics there
+	t.Run(fmt.Sprint(seed), func(t *testing.T) {
+		p := newPlan(seed)
+		if *only != "all" {
+			p.troubles = slices.DeleteFunc(p.troubles, func(tr trouble) bool {
+				return !slices.Contains(strings.Split(*only, ","), strconv.Itoa(tr.number))
+			})
+		}
+		for _, b := range p.play(t) {
+			t.Error(p.shrink(t, b))
+		}
+	})
 }
 
 // A plan is what a seed chooses before the server starts.
@@ -168,7 +179,8 @@ func (p plan) shrink(t *testing.T, b *breach) string {
 		report += fmt.Sprintf("trouble %d: %v\n", tr.number, tr)
 		numbers = append(numbers, strconv.Itoa(tr.number))
 	}
-	const command = "go test ./internal/test/simulation -v -seeds 1 -seed %d -troubles=%s"
+	const command = "go test ./internal/test/simulation -v -run Simulation " +
+		"-seeds 1 -seed %d -troubles=%s"
 	return report + fmt.Sprintf(command, p.seed, strings.Join(numbers, ","))
 }
 
