@@ -237,6 +237,9 @@ func (c *storeCall) make() {
 			go c.e.runStoreQueue(c.en)
 		}
 	}()
+	if c.hook == &c.e.hooks.list { // this wait must not count towards the time limit
+		<-c.e.restoring.readsAllowedChan
+	}
 	err := c.ctx.Err()
 	if err == nil {
 		run := func(ctx context.Context) error { return c.run(ctx, c.account) }
@@ -354,10 +357,6 @@ func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error))
 		hook: &e.hooks.list,
 		ctx:  e.storeCtx,
 		run: func(ctx context.Context, account string) (err error) {
-			<-e.restoring.readsAllowedChan
-			if e.closed.Load() {
-				return ErrClosed
-			}
 			began = e.now()
 			rs, err = e.cfg.Store.List(ctx, account)
 			return err

@@ -361,7 +361,7 @@ func (u *user) restartFate(m *message, f *fate, lost loss) {
 		m.mayRepeat = true
 		u.mayRing(f)
 	}
-	isLost := f.debt != nil && f.debt.from+f.debt.within >= lost.since
+	isLost := f.debt != nil && f.debt.from+f.debt.within-promptly >= lost.since
 	if isLost || f.untilEnd && lost.since != forever {
 		u.waive(f)
 	}

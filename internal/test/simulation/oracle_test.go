@@ -127,8 +127,10 @@ func (u *user) stopped(e *ending) {
 	switch {
 	case e.killed && (inTrouble || !u.keeper || u.keep == push.KeepNone):
 		lost.since = 0
+	case e.killed && u.keep == push.KeepAll:
+		lost.since = e.from - time.Second
 	case e.killed:
-		lost.since = from
+		lost.since = e.from - 3*time.Second
 	case e.err != nil && (inTrouble || !u.keeper):
 		lost.since = 0
 	}
