@@ -574,6 +574,7 @@ func subjectAndNeeds(ev Event) (SessionID, needs) {
 		return SessionID{Account: e.Account}, needsRegistrations | changesStore | addsAccount
 	case AccountRemoved:
 		return SessionID{Account: e.Account}, needsRegistrations | changesStore | addsAccount
+	case Groupchat: // upToDate never returns it, but the switch must list all events
 	}
 	return SessionID{}, 0
 }
