@@ -28,7 +28,8 @@ type Facts struct {
 	Veto func(r *Registration, st Stanza) string
 	// Confirmed is set if the event was accepted earlier, such as an event in
 	// the log of a cluster. A PushEnable then adds its registration even if
-	// Policy.AllowedServices has excluded the push service since.
+	// Policy.AllowedServices has excluded the push service since. It also
+	// always sets Registration.Enabled.
 	Confirmed bool
 }
 
@@ -115,7 +116,7 @@ func (a *Account) handleEnable(e PushEnable, f *Facts, d *Decision) {
 		d.Reason = ReasonServiceNotAllowed
 		return
 	}
-	a.enable(a.withDeviceName(e).(PushEnable), f.Now, d)
+	a.enable(a.withDeviceName(e).(PushEnable), f, d)
 }
 
 func (a *Account) handleDisable(e PushDisable, d *Decision) {

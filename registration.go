@@ -367,8 +367,8 @@ func (a *Account) Remove(k Key, reason Reason, e *Effects) bool {
 }
 
 // enable adds or replaces a registration and binds the session to it (rule R1).
-func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
-	n := a.newRegistration(e, now)
+func (a *Account) enable(e PushEnable, f *Facts, d *Decision) {
+	n := a.newRegistration(e, f.Now)
 	change := Change{Key: e.Key, Kind: ChangeAdded, Reason: ReasonEnabled}
 	if old := a.find(e.Key); old != nil {
 		change = Change{Key: e.Key, Kind: ChangeUpdated, Reason: ReasonReplaced}
@@ -377,7 +377,8 @@ func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
 		}
 		later := func(o *registration) bool { return o.enabled > old.enabled }
 		reordered := a.policy.MaxRegistrations > 0 && slices.ContainsFunc(a.regs, later)
-		n, _ = n.renew(old.stored(a.name), reordered)
+		// In a cluster, the time protects the registration from older removals.
+		n, _ = n.renew(old.stored(a.name), reordered || f.Confirmed)
 	}
 	r := a.put(n)
 	a.inherit(r, &d.Effects)
@@ -388,7 +389,7 @@ func (a *Account) enable(e PushEnable, now time.Time, d *Decision) {
 		change.Session = s.id
 		change.Rule = RuleBind
 		d.Changes = append(d.Changes, change)
-		a.deviceReturned(r, now, &d.Effects)
+		a.deviceReturned(r, f.Now, &d.Effects)
 		a.bind(s, r, &d.Effects)
 	} else {
 		d.Changes = append(d.Changes, change, unboundChange(e))

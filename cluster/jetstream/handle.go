@@ -9,6 +9,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/line"
 	"github.com/xmpp-push/push/internal/redact"
 )
 
@@ -137,6 +138,18 @@ func (n *Node) enable(ctx context.Context, ev push.PushEnable) (push.Decision, e
 		}
 	}
 	return d, err
+}
+
+// stampRemoval returns the time of the request for the log, or nil if ev is no
+// removal. Package pushhost repeats a removal with its first time.
+func stampRemoval(ctx context.Context, ev push.Event) *partition.Vetoes {
+	if _, selects := partition.Removes(ev); selects == nil {
+		return nil
+	}
+	if work := line.WorkOf(ctx); work != nil {
+		return &partition.Vetoes{Requested: work.Since}
+	}
+	return &partition.Vetoes{Requested: time.Now()}
 }
 
 // unreachable returns the results of Handle for an event that the log has not

@@ -23,6 +23,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/line"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
@@ -540,4 +541,18 @@ func TestDecisionsWithoutTexts(t *testing.T) {
 	want := unread(e)
 	require.Equal(t, want[0]-1, want[1])
 	assert.Equal(t, want, unread(n))
+}
+
+// TestRepeatedRemoval checks that the log gets the first time of a removal.
+func TestRepeatedRemoval(t *testing.T) {
+	skipShort(t)
+	t.Parallel()
+	n := join(t, newNATS(t), "a", acceptAll)
+	handle(t, n, enable(juliet))
+	disable := push.PushDisable{Session: session(""), Key: phone}
+	late := line.WithWork(t.Context(), &line.Work{Since: time.Now().Add(-time.Minute)})
+	d, err := n.Handle(late, disable)
+	require.NoError(t, err)
+	assert.Empty(t, d.Changes)
+	assert.Len(t, handle(t, n, disable).Changes, 1)
 }

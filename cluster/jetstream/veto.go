@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,8 +24,9 @@ var errVetoer = errors.New("jetstream: Vetoer.VetoStanza has not answered yet")
 func (l *localPartition) queueVetted(ctx context.Context, ev push.Event,
 	wanted bool) (*call, error) {
 	n := l.n
+	stamp := stampRemoval(ctx, ev)
 	if n.cfg.Push.Veto == nil {
-		return l.queueEvent(ev, nil, wanted), nil
+		return l.queueEvent(ev, stamp, wanted), nil
 	}
 	if n.unvetted.Load() >= maxPending {
 		return nil, errVetoer
@@ -43,7 +45,7 @@ func (l *localPartition) queueVetted(ctx context.Context, ev push.Event,
 		return n.dispatcher.VetoStanza(context.WithoutCancel(ctx), *r, st)
 	}
 	go func() {
-		vetoes := partition.Ask(ev, registrations, veto)
+		vetoes := cmp.Or(stamp, partition.Ask(ev, registrations, veto))
 		if previous != nil {
 			<-previous.(chan struct{})
 		}

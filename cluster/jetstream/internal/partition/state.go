@@ -438,6 +438,9 @@ func (s *State) processEvent(d *Decided, out *Out) {
 		d.Decision.Reason = push.ReasonNoRegistration
 		return
 	}
+	if s.spareNewer(a, d, out) {
+		return
+	}
 	s.handle(a, d, out)
 	s.keepRecent(a, d)
 	if _, ok := d.Event.(push.AccountRemoved); ok {

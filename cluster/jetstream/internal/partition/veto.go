@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
@@ -29,6 +30,9 @@ type Vetoes struct {
 	// Asked contains the registrations whose answers are complete, by hashKey.
 	Asked []uint64
 	List  []Veto
+	// Requested is set instead for a removal, which needs no answers. It is
+	// when the host has first raised the event; see removal.go.
+	Requested time.Time
 }
 
 // Veto keeps one stanza from notifying one registration.

@@ -1,0 +1,61 @@
+package partition
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file keeps an old removal from deleting a newer registration. If a node
+// is cut off, its removals reach the log late. The app may have enabled push on
+// another node meanwhile.
+
+// lateAfter is the age at which a removal is late. It allows for clocks that
+// differ a little.
+const lateAfter = 5 * time.Second
+
+// Removes returns why ev removes registrations, and a function that selects
+// them. The function is nil for other events. It is also nil if a client
+// disables Push 2.0, because only its session shows the key.
+func Removes(ev push.Event) (push.Reason, func(push.Key) bool) {
+	switch ev := ev.(type) {
+	case push.AccountRemoved:
+		return push.ReasonAccount, func(push.Key) bool { return true }
+	case push.AffiliationNone:
+		return push.ReasonRevoked, func(k push.Key) bool { return k == ev.Key }
+	case push.PushDisable:
+		if ev.Node != push.Push2Node {
+			return push.ReasonDisabledByUser, ev.Key.Names
+		}
+	default:
+	}
+	return push.ReasonNone, nil
+}
+
+// spareNewer reports whether d is a late removal that selects a newer
+// registration. If so, spareNewer removes only the older ones.
+func (s *State) spareNewer(a *account, d *Decided, out *Out) bool {
+	if d.vetoes == nil || d.vetoes.Requested.IsZero() {
+		return false
+	}
+	reason, selects := Removes(d.Event)
+	if selects == nil || s.now.Sub(d.vetoes.Requested) < lateAfter {
+		return false
+	}
+	isSpared := func(r push.Registration) bool {
+		return selects(r.Key) && r.Enabled.After(d.vetoes.Requested)
+	}
+	list := a.Registrations()
+	if !slices.ContainsFunc(list, isSpared) {
+		return false
+	}
+	for _, r := range list {
+		if selects(r.Key) && !isSpared(r) {
+			a.Remove(r.Key, reason, &d.Decision.Effects)
+		}
+	}
+	s.addEffects(a, &d.Decision.Effects, out)
+	s.settle(a)
+	return true
+}
