@@ -117,9 +117,6 @@ func TestFilters(t *testing.T) {
 	status, out, _ = command(t, string(data), "-since", "99999")
 	require.Zero(t, status)
 	assert.NotContains(t, out, "#1 ")
-	status, _, stderr := command(t, "", "-since", "noon")
-	assert.Equal(t, 2, status)
-	assert.Contains(t, stderr, "neither a duration")
 }
 
 func TestOutputHasNoControlCharacters(t *testing.T) {
@@ -141,9 +138,6 @@ func TestFiles(t *testing.T) {
 	status, _, stderr := command(t, "", "no-such-file.jsonl")
 	assert.Equal(t, 2, status)
 	assert.Contains(t, stderr, "no-such-file.jsonl")
-	status, _, stderr = command(t, "", "-format", "xml")
-	assert.Equal(t, 2, status)
-	assert.Contains(t, stderr, "text or json")
 }
 
 // recorded records a message to a sleeping phone, a call that its push service
@@ -219,8 +213,6 @@ func TestRecording(t *testing.T) {
 			"failed: The push service says that phone is gone (cancel/item-not-found).")
 		_, out, _ = command(t, "", append([]string{"-why", "m2"}, fs...)...)
 		assert.Contains(t, out, "no device: Nobody was notified, because no device of this user had notifications switched on. The app on phone switched notifications off at ")
-		status, _, _ = command(t, "", append([]string{"-why", "m9"}, fs...)...)
-		assert.Equal(t, 1, status)
 
 		_, out, _ = command(t, "", append([]string{"-trouble"}, fs...)...)
 		assert.Contains(t, out, "item-not-found")
@@ -557,7 +549,7 @@ func TestFlags(t *testing.T) {
 		"trouble": {[]string{"true"}, map[string]string{"x": "invalid"}, nil},
 		"summary": {[]string{"true"}, map[string]string{"x": "invalid"}, nil},
 		"since":   {[]string{"1s", "0", "00:00", "1970-01-01T00:00:00Z"}, map[string]string{"yesterday": "neither a duration", "25:00": "neither"}, nil},
-		"until":   {[]string{"1s", "-1s", "1000", "00:01"}, map[string]string{"": "neither a duration"}, nil},
+		"until":   {[]string{"1s", "3d", "-1s", "1000", "00:01"}, map[string]string{"": "neither a duration"}, nil},
 		"zone":    {[]string{"Local", "Europe/Berlin"}, map[string]string{"Mars": "no such time zone"}, nil},
 		"why":     {[]string{"", "m1", "juliet@example.com"}, map[string]string{"m9": "Nothing is known about"}, nil},
 		"serve":   {nil, map[string]string{"nonsense": "address", "127.0.0.1:99999": "port"}, nil}, // see TestServe

@@ -184,9 +184,13 @@ func printTotals(w io.Writer, before, after *policyResult) {
 // printChangedVerdicts prints the devices that only one of two policies
 // notifies of an event, or that only one of them notifies without a delay.
 func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.Location) {
+	// A device has no verdicts while a policy keeps it from being registered.
+	all := maps.Clone(before.verdicts)
+	maps.Copy(all, after.verdicts)
 	var changed []verdictKey
-	for k, was := range before.verdicts {
-		if is := after.verdicts[k]; is.Notify != was.Notify || is.Waits() != was.Waits() {
+	for k := range all {
+		was, is := before.verdicts[k], after.verdicts[k]
+		if is.Notify != was.Notify || is.Waits() != was.Waits() {
 			changed = append(changed, k)
 		}
 	}
@@ -202,7 +206,10 @@ func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.L
 	})
 	fmt.Fprintf(w, "\n%s decided otherwise\n", are(len(changed), "notification"))
 	for _, k := range changed[:min(len(changed), maxListed)] {
-		v := after.verdicts[k]
+		v, ok := after.verdicts[k]
+		if !ok {
+			v.Reason = push.ReasonNoRegistration
+		}
 		result := "no longer notified"
 		switch {
 		case v.Waits():

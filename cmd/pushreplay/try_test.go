@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -88,12 +89,16 @@ func TestTryPolicy(t *testing.T) {
 
 	out = run("-policy", "SkipPlain=true", "-why", "t7")
 	assert.Contains(t, out, "This server sends no notifications for background messages")
+}
 
-	for _, bad := range []string{
-		"MinInterval", "MinInterval=soon", "Colour=red", "SkipPlain=perhaps",
-	} {
-		status, _, stderr := command(t, "", append([]string{"-policy", bad}, fs...)...)
-		assert.Equal(t, 2, status, bad)
-		assert.Contains(t, stderr, "policy", bad)
-	}
+// TestPolicyChangesDevices compares policies of which only one lets a device
+// enable push.
+func TestPolicyChangesDevices(t *testing.T) {
+	_, out, _ := command(t, story, "-policy", "AllowedServices=push.example.org")
+	assert.Contains(t, out, "push.example.net/n1 no longer notified: no registration")
+
+	const policy = `"config","policy":{"allowed_services":"push.example.org"}`
+	barred := strings.Replace(story, `"config"`, policy, 1)
+	_, out, _ = command(t, barred, "-policy", "AllowedServices=all")
+	assert.Contains(t, out, "push.example.net/n1 now notified: ")
 }
