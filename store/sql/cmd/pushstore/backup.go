@@ -37,10 +37,16 @@ func (c *cli) parseFile(command string, args []string) (string, error) {
 	if !isOneWord(args) {
 		return "", c.usage(command + " needs a FILE, and accepts no flags")
 	}
-	if sameFile(c.database, args[0]) || sameFile(c.database+"-wal", args[0]) {
-		return "", fmt.Errorf("%s is the database itself", args[0])
-	}
 	return args[0], nil
+}
+
+// refuseDatabase returns an error if a file belongs to the database. The
+// database must be open, because its log may not exist otherwise.
+func (c *cli) refuseDatabase(file string) error {
+	if sameFile(c.database, file) || sameFile(c.database+"-wal", file) {
+		return fmt.Errorf("%s is the database itself", file)
+	}
+	return nil
 }
 
 // backup writes all data of s to an SQLite file. It touches an existing file
@@ -89,6 +95,9 @@ func (c *cli) backup(ctx context.Context, s *sqlstore.Store, file string) error 
 // registrations. A file that is missing or empty is not a backup. For any other
 // file, findBackup returns an error.
 func (c *cli) findBackup(ctx context.Context, file string) (n int, exists bool, err error) {
+	if err := c.refuseDatabase(file); err != nil {
+		return 0, false, err
+	}
 	// A backup has no log. SQLite would also apply the log to the new file.
 	if log, err := os.Stat(file + "-wal"); err == nil && log.Size() > 0 {
 		return 0, false, fmt.Errorf("%s is not a backup: %[1]s-wal shows that it is in use", file)
@@ -136,6 +145,9 @@ func (c *cli) count(ctx context.Context, db *sql.DB, file string) (n int, err er
 // the file. If there is a write-ahead log beside the file, restore reads the
 // log too.
 func (c *cli) restore(ctx context.Context, s *sqlstore.Store, file string) error {
+	if err := c.refuseDatabase(file); err != nil {
+		return err
+	}
 	dir, err := os.MkdirTemp("", "pushstore")
 	if err != nil {
 		return err

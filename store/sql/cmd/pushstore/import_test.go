@@ -207,7 +207,7 @@ func TestImportErrors(t *testing.T) {
 		device + ",,,</enable></iq>" + form:           "line 5: options is not",
 		device + `,,,"` + form:                        "line 5",
 		device + ",a,,\n" + device + ",b,,":           "line 6: line 5 has the same",
-		strings.Repeat("x\n", 1000):                   "line 24: it has 1 columns, but the header has 7\nfurther lines",
+		strings.Repeat("x\n", 1000):                   "line 24: it has 1 column, but the header has 7\nfurther lines",
 		"x\n" + device + ",,,\"\n" + form + "\"\nx\n": "has 7\nline 8: ",
 	} {
 		_, err := readRegistrations([]byte("A title\n" + sample + line))

@@ -19,6 +19,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -128,8 +129,8 @@ var escaped = regexp.MustCompile(`\\[\\nrt]`)
 // registration returns the registration in a row.
 func (h header) registration(cells []cell) (push.Registration, error) {
 	if len(cells) != len(h.names) {
-		return push.Registration{}, fmt.Errorf("it has %d columns, but the header has %d",
-			len(cells), len(h.names))
+		return push.Registration{}, fmt.Errorf("it has %s, but the header has %d",
+			words.Plural(len(cells), "column"), len(h.names))
 	}
 	r := make(row)
 	for i, c := range cells {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -208,13 +207,8 @@ func TestRestoreAfterKill(t *testing.T) {
 	if got := nodes(filepath.Join(dir, "new.db")); got != "yesterday today" {
 		t.Errorf("registrations restored from the live files: %q, want both", got)
 	}
-	for _, command := range []string{"backup", "restore"} {
-		if err := run(context.Background(), []string{
-			"-database", live, command, dir + "/./live.db",
-		}, io.Discard, io.Discard); err == nil {
-			t.Errorf("%s with the database's own file returned no error", command)
-		}
-	}
+	_, err := command(t, "-database", live, "restore", dir+"/./live.db")
+	assert.ErrorContains(t, err, "is the database itself")
 	for name, wrong := range map[string]string{
 		"no file": filepath.Join(dir, "none.db"), "no database": "main.go",
 	} {
@@ -268,6 +262,14 @@ func TestBackupKeepsFiles(t *testing.T) {
 		assert.ErrorContains(t, err, "not a backup", file)
 		after, _ := os.ReadFile(file)
 		assert.Equal(t, before, after, file)
+	}
+
+	// No server has this database open, so it has no log yet.
+	must(t, "backup", "old.db")
+	must(t, "backup", "old.db")
+	for _, file := range []string{"old.db", "old.db.previous-wal"} {
+		_, err := command(t, "-database", "old.db.previous", "backup", file)
+		assert.ErrorContains(t, err, "is the database itself", file)
 	}
 
 	const nightly = "night?ly 100%.db"
