@@ -615,13 +615,11 @@ func (a *accountInfo) describe(v *accountPage, intro string, m *message) {
 	}
 	sortByWeight(answers, a.now)
 	answers, _ = first(answers, 3)
-	next := ""
 	for _, answer := range answers {
 		v.Told.then("%v", answer.Text)
 		needsAction := answer.Mark.trouble() && !v.isWell()
-		if needsAction && answer.Next != "" && answer.Next != next {
-			next = answer.Next
-			v.Told.then(next)
+		if needsAction && !strings.Contains(v.Told.String(), answer.Next) {
+			v.Told.then(answer.Next)
 		}
 	}
 }

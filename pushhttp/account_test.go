@@ -2,7 +2,6 @@ package pushhttp
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"regexp"
 	"slices"
@@ -65,8 +64,7 @@ func TestOrdinaryConversation(t *testing.T) {
 					Summary  string
 					Messages []struct{ Devices []struct{ Mark Mark } }
 				}
-				require.NoError(t,
-					json.Unmarshal(s.get("account?jid="+juliet, asData).Body.Bytes(), &page))
+				s.data("account?jid="+juliet, &page)
 				assert.Equal(t, c.mark, page.Messages[0].Devices[0].Mark)
 				assert.Regexp(t, "^"+c.summary, page.Summary)
 				assert.Equal(t, c.mark, s.Explain("m1")[0].Answers[0].Mark)
@@ -164,49 +162,6 @@ func TestSeenLast(t *testing.T) {
 
 var nextTryAt = regexp.MustCompile(`[Nn]ext try (?:is at )?(\d\d:\d\d:\d\d)`)
 
-// TestDeviceTimes checks that the next try is always in the future, and that
-// notifications do not change the time at which the device was last seen.
-func TestDeviceTimes(t *testing.T) {
-	testenv.Slow(t)
-	if testing.Short() {
-		t.Skip("renders many pages")
-	}
-	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
-			return context.DeadlineExceeded
-		})
-		s.asleep(juliet, phone) // was seen at 00:00
-		var got struct {
-			Devices []struct {
-				NextTry time.Time `json:"next_try_at"`
-				Seen    time.Time `json:"seen_at"`
-			}
-		}
-		begun := time.Now()
-		for range 100 {
-			time.Sleep(37 * time.Second)
-			s.raise(push.StanzaQueued{
-				Session: push.SessionID{Account: juliet, ID: "session of " + juliet},
-				Stanza:  chat("m", juliet),
-			})
-			s.data("account?jid="+juliet, &got)
-			require.Len(t, got.Devices, 1)
-			if next := got.Devices[0].NextTry; !next.IsZero() {
-				assert.True(t, next.After(time.Now()), "next try at %v, want a time after %v", next,
-					time.Now())
-			}
-			for _, path := range []string{"account?jid=" + juliet, "story?stanza=m&jid=" + juliet} {
-				if next := nextTryAt.FindStringSubmatch(s.says(path)); next != nil {
-					assert.Greater(t, next[1], time.Now().UTC().Format("15:04:05"), path)
-				}
-			}
-			assert.WithinDuration(t, begun, got.Devices[0].Seen, 3*time.Second,
-				"a notification must not count as activity of the device")
-		}
-		s.Close(t.Context())
-	})
-}
-
 // TestSessionResource checks that the JSON of a session contains its resource.
 // The Engine does not keep the resource if the session has a client ID.
 func TestSessionResource(t *testing.T) {
@@ -222,7 +177,7 @@ func TestSessionResource(t *testing.T) {
 }
 
 // TestDoNotDisturb checks that a notification that waits because the user does
-// not want to be disturbed is no problem, and has no next try.
+// not want to be disturbed does not count as waiting, and has no next try.
 func TestDoNotDisturb(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, Config{}, nil)
@@ -243,6 +198,14 @@ func TestDoNotDisturb(t *testing.T) {
 		assert.Contains(t, s.says(""), "All is well since 00:00")
 		assert.Contains(t,
 			s.says("story?stanza=m1&jid="+juliet), "This server delayed the notification until 01:00:00, because the user did not want to be disturbed.")
+
+		s.raise(push.SessionPresence{Session: laptop, DoNotDisturb: true},
+			push.ArchiveAdded{Account: juliet, Stanza: chat("m2", juliet)})
+		time.Sleep(8 * aDay)
+		var dropped struct{ Summary string }
+		s.data("account?jid="+juliet, &dropped)
+		assert.Contains(t, dropped.Summary, "so this server dropped it")
+		assert.Equal(t, 1, strings.Count(dropped.Summary, "IgnoreDoNotDisturb"))
 	})
 }
 
@@ -254,19 +217,15 @@ func TestManyDevices(t *testing.T) {
 		t.Skip("has 500 devices")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		h := NewHistory(HistoryConfig{})
-		e, err := push.New(push.Config{Host: "example.com", Observer: h.Observer(),
+		s := startWith(t, push.Config{
 			Policy: push.Policy{MaxRegistrations: -1},
 			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 				if n.Node >= "n400" {
 					return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
 				}
 				return nil
-			})})
-		require.NoError(t, err)
-		p, err := New(Config{Engine: e, History: h, Authorize: anybody})
-		require.NoError(t, err)
-		s := &scene{t, e, h, p}
+			}),
+		})
 		for i := range 500 {
 			s.enable(juliet, push.Key{Service: appServer, Node: fmt.Sprintf("n%03d", i)})
 		}

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushlink"
 )
 
@@ -268,24 +270,11 @@ func TestWrongSender(t *testing.T) {
 	})
 }
 
-// lockedStore answers reads, but fails to enable while err is set.
-type lockedStore struct {
-	push.Store
-	err error
-}
-
-func (s *lockedStore) Enable(
-	ctx context.Context, r push.Registration, limit int,
-) ([]push.Registration, error) {
-	if s.err != nil {
-		return nil, s.err
-	}
-	return s.Store.Enable(ctx, r, limit)
-}
-
 func TestFailedEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		store := &lockedStore{Store: push.NewMemoryStore(), err: errors.New(secret)}
+		var locked atomic.Bool
+		locked.Store(true)
+		store := double.NewStore(double.Failing(&locked, "Enable"))
 		s := startWith(t, push.Config{Store: store})
 		defer s.stop()
 		enable := push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone}
@@ -298,9 +287,9 @@ func TestFailedEnable(t *testing.T) {
 		assert.Contains(t, page, "This server could not store the app’s request at 00:00. "+
 			"Its log says why. Repair that, and then ask the user to switch")
 		assert.Contains(t, page, "request for notifications failed it could not be stored")
-		assert.NotContains(t, page, secret)
+		assert.NotContains(t, page, double.ErrDown.Error())
 
-		store.err = nil
+		locked.Store(false)
 		s.enable("romeo@example.com", phone)
 		assert.Contains(t, s.says(""), "An app could not switch notifications on")
 		s.raise(enable)

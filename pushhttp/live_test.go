@@ -92,19 +92,14 @@ func TestSilentBeforeRestart(t *testing.T) {
 	})
 }
 
-// slowList returns a Store whose List is delayed by *takes.
-func slowList(takes *time.Duration) push.Store {
-	return double.NewStore(func(ctx context.Context, method, account string) error {
-		return double.Slow(*takes, "List")(ctx, method, account)
-	}).Full()
-}
-
 // TestSlowDatabase checks that the overview reports a database that takes 1.5 s
 // for each answer.
 func TestSlowDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var takes time.Duration
-		store := slowList(&takes)
+		store := double.NewStore(func(ctx context.Context, method, account string) error {
+			return double.Slow(takes, "List")(ctx, method, account)
+		}).Full()
 		s := startOn(t, store, func(context.Context, *push.Notification) error { return nil })
 		wake := func(from, to int) {
 			for i := from; i < to; i++ {

@@ -393,18 +393,7 @@ func TestServiceThatDisabledAllDevices(t *testing.T) {
 // that is delayed by Policy.Grace.
 func TestGraceIsNoProblem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := NewHistory(HistoryConfig{})
-		e, err := push.New(push.Config{
-			Host: "example.com", Policy: push.Policy{Grace: 3 * time.Minute},
-			Observer: h.Observer(),
-			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-				return nil
-			}),
-		})
-		require.NoError(t, err)
-		p, err := New(Config{Engine: e, History: h, Authorize: anybody})
-		require.NoError(t, err)
-		s := &scene{t, e, h, p}
+		s := startWith(t, push.Config{Policy: push.Policy{Grace: 3 * time.Minute}})
 		laptop := push.SessionID{Account: juliet, ID: "laptop"}
 		s.raise(push.SessionOpen{Session: laptop, JID: juliet + "/laptop"},
 			push.SessionActive{Session: laptop})

@@ -4,8 +4,6 @@ import (
 	"context"
 	"crypto/ecdh"
 	"crypto/rand"
-	"encoding/json"
-	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"regexp"
@@ -181,9 +179,7 @@ func TestAccountPageShowsWishes(t *testing.T) {
 					Asked []string `json:"asked_for"`
 				} `json:"devices"`
 			}
-			require.NoError(t, json.Unmarshal(s.get(path, func(r *http.Request) {
-				r.Header.Set("Accept", "application/json")
-			}).Body.Bytes(), &v))
+			s.data(path, &v)
 			require.Len(t, v.Devices, 1)
 			got = v.Devices[0].Asked
 		})
@@ -227,10 +223,7 @@ func TestJSON(t *testing.T) {
 			"devices":                        {`"total": 0`, `"note": `},
 			"account?jid=nobody@example.com": {`"error": "Nothing is known about nobody@example.com`},
 		} {
-			w := httptest.NewRecorder()
-			r := httptest.NewRequest("GET", "http://localhost/admin/push/"+path, nil)
-			r.Header.Set("Accept", "application/json")
-			s.pages.ServeHTTP(w, r)
+			w := s.get(path, asData)
 			assert.Equal(t, "application/json", w.Header().Get("Content-Type"), path)
 			assert.Contains(t, w.Header().Values("Vary"), "Accept")
 			for _, want := range wants {

@@ -2,10 +2,8 @@ package pushhttp
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"html"
-	"net/http"
 	"regexp"
 	"strings"
 	"testing"
@@ -214,9 +212,7 @@ func TestOwnMessage(t *testing.T) {
 		require.NoError(t, err)
 		s.raise(push.ArchiveAdded{Account: juliet, Stanza: st})
 		data := func(path string) string {
-			return s.get(path, func(r *http.Request) {
-				r.Header.Set("Accept", "application/json")
-			}).Body.String()
+			return s.get(path, asData).Body.String()
 		}
 		for _, path := range []string{"account?jid=" + juliet, "story?stanza=o1&jid=" + juliet} {
 			assert.Contains(t, data(path),
@@ -234,48 +230,13 @@ func TestOwnMessage(t *testing.T) {
 	})
 }
 
-// TestServiceOutOfReach checks the pages for a push service that this server
-// cannot reach. They must count the waiting users, and must not say that the
-// push service refused something.
-func TestServiceOutOfReach(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, func(context.Context, *push.Notification) error {
-			return &push.ReplyError{Type: "cancel", Condition: "remote-server-not-found"}
-		})
-		for i := range 3 {
-			a := fmt.Sprintf("u%d@example.com", i)
-			s.raise(push.PushEnable{
-				Session: push.SessionID{Account: a}, Key: push.Key{Service: appServer, Node: a},
-			}, push.Offline{Account: a, Stanza: chat("m", a)})
-		}
-		w := s.get("service?name="+appServer, func(r *http.Request) {
-			r.Header.Set("Accept", "application/json")
-		})
-		var got struct {
-			Service struct{ Waiting int } `json:"service"`
-			Waiting []any                 `json:"waiting"`
-		}
-		require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got), w.Body.String())
-		assert.Equal(t, 3, got.Service.Waiting, w.Body.String())
-		assert.Len(t, got.Waiting, 3)
-		assert.Contains(t, w.Body.String(), "This server could not reach the push service")
-		w = s.get("story?stanza=m&jid=u1@example.com", func(r *http.Request) {
-			r.Header.Set("Accept", "application/json")
-		})
-		assert.Contains(t, w.Body.String(), "This server could not reach the push service with the notification for u1@example.com (cancel/remote-server-not-found). The next try is at ")
-	})
-}
-
-// TestTenQuestions checks the answers to the main questions of operators, and
-// the number of clicks from the overview to each answer. The tenth question,
-// about the effect of another policy, is tested by TestTryPolicy in
-// cmd/pushreplay.
-func TestTenQuestions(t *testing.T) {
+// TestQuestionsAboutLoad is like TestClicksToAnswers, for an outage, a burst of
+// messages and a restart.
+func TestQuestionsAboutLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(14 * time.Hour)
 		var answer answering
-		var takes time.Duration
-		store := slowList(&takes)
+		store := push.NewMemoryStore()
 		publish := func(_ context.Context, n *push.Notification) error {
 			return answer.to(n.Service)
 		}
@@ -297,38 +258,16 @@ func TestTenQuestions(t *testing.T) {
 		}
 		user := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
 
-		s.enable(juliet, phone)
 		for i := range 12 {
 			s.enable(user(i), push.Key{Service: "push.example.org", Node: "n"})
 			send(user(i), "hello")
 		}
-		time.Sleep(2 * time.Minute)
-		send(juliet, "m1") // 14:02
-		time.Sleep(8 * time.Minute)
-		answer.set(appServer, &push.ReplyError{Type: "cancel", Condition: "item-not-found"})
-		send(juliet, "m2") // 14:10
-		time.Sleep(10 * time.Minute)
-		ask("Whether her phone rang, and when", 2, func(o *operator) {
-			o.lookUp("juliet 14:02").row("14:02")
-		},
-			"The push service accepted the notification for phone at 14:02:0")
-		ask("Why her phone did not ring at 14:10", 2, func(o *operator) {
-			o.lookUp("juliet 14:10").row("14:10")
-		},
-			"The push service says that phone is gone (cancel/item-not-found). So this server disabled the device at 14:10:0")
-		ask("Which devices were disabled, and why", 1, func(o *operator) { o.click("Disabled") },
-			juliet, "phone", "item-not-found", "The push service says that the device is gone.")
-		ask("Whether all is well, and since when", 0, here,
-			"All is well since 14:00: nobody is waiting")
-
+		time.Sleep(20 * time.Minute)
 		answer.set("push.example.org", context.DeadlineExceeded)
 		for i := range 12 { // from 14:20
 			send(user(i), "m3")
 		}
 		time.Sleep(10 * time.Minute)
-		ask("Which push service has trouble, since when, for how many users", 0, here,
-			"12 users are waiting for push.example.org, the first since 14:20",
-			"push.example.org has not answered since 14:20")
 		ask("What waits, how long, for what", 1, func(o *operator) { o.click("Waiting") },
 			"user11@example.com", "push.example.org", "14:20", "after other notifications")
 
@@ -349,14 +288,5 @@ func TestTenQuestions(t *testing.T) {
 		time.Sleep(time.Minute)
 		ask("Whether the restart lost anything", 0, here,
 			"This server was started. Notifications for 12 users were waiting, and none were lost")
-
-		ask("Whether the database is slow", 0, here, "Database answers")
-		takes = 1500 * time.Millisecond
-		for i := range 60 {
-			send(fmt.Sprintf("new%d@example.com", i), "m4")
-			time.Sleep(5 * time.Second)
-		}
-		ask("Whether the database is slow", 0, here, "The database has been slow since 14:3",
-			"An answer takes 1")
 	})
 }

@@ -132,20 +132,13 @@ func (s *scene) asleep(account string, k push.Key) push.SessionID {
 
 // startOn starts an Engine with the given Store, and its pages.
 func startOn(t *testing.T, store push.Store, publish push.PublisherFunc) *scene {
-	h := NewHistory(HistoryConfig{})
-	e, err := push.New(push.Config{
-		Host: "example.com", Store: store, Observer: h.Observer(), Publisher: publish,
-	})
-	require.NoError(t, err)
-	p, err := New(Config{Engine: e, History: h, Authorize: anybody})
-	require.NoError(t, err)
-	return &scene{t, e, h, p}
+	return startWith(t, push.Config{Store: store, Publisher: publish})
 }
 
 // data requests a page as JSON and decodes it into v.
 func (s *scene) data(path string, v any) {
 	s.t.Helper()
-	w := s.get(path, func(r *http.Request) { r.Header.Set("Accept", "application/json") })
+	w := s.get(path, asData)
 	require.Equal(s.t, 200, w.Code, path)
 	require.NoError(s.t, json.Unmarshal(w.Body.Bytes(), v), path)
 }
