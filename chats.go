@@ -206,14 +206,18 @@ func (a *Account) coveringCopy(st *Stanza, r *registration, now time.Time) *seen
 // no evidence: the server may have bounced the stanza, and the copy is then the
 // only one that the device can get.
 func (r *registration) coversCopies(first *seen.Stanza, now time.Time) bool {
+	hash := first.Hash &^ seen.Flags
 	switch {
 	case first.Hash&noRepeat != 0: // the device has got it, or the user has read it
 		return true
-	case r.pace.isPending(first.Hash &^ seen.Flags): // the device is about to ring
+	case r.pace.isWaiting(hash): // the device is about to ring
 		return true
+	case first.Hash&connectedSince != 0: // the device was back, and has not got it
+		return false
 	}
-	// The device has only just rung, and will find the copy when it connects.
-	return age(first, now) <= ringTime && first.Hash&connectedSince == 0
+	// The device rings or has only just rung. It finds the copy when it
+	// connects.
+	return r.pace.isPending(hash) || age(first, now) <= ringTime
 }
 
 // age returns how long ago an entry was added, in whole seconds.

@@ -42,7 +42,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 	}
 	d.reset(a.name)
 	d.Answers.Elsewhere = f.Elsewhere
-	switch e := ev.(type) {
+	switch e := upToDate(ev).(type) {
 	case SessionOpen:
 		a.open(e, f.Now, d)
 		a.session(e.Session.ID).stopWaiting()
@@ -82,7 +82,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 		}
 	case StanzaQueued:
 		a.judge(ev, &f, d)
-	case ArchiveAdded, Offline, RoomMessage, Groupchat, Ping: // cause.read converts Groupchat
+	case ArchiveAdded, Offline, RoomMessage, Ping:
 		if a.canIgnore(ev) {
 			d.Reason = a.emptyReason()
 			return
