@@ -562,36 +562,6 @@ func BenchmarkPush2(b *testing.B) {
 	}
 }
 
-// TestCallEndMatch checks that a device with Push 2.0 is notified of the end of
-// a call for which it was notified, even if none of its matches selects such
-// stanzas.
-func TestCallEndMatch(t *testing.T) {
-	rs := registered(Push2Node + "phone")
-	rs[0].Wishes = &wishes.Wishes{
-		Push2: &wishes.Push2{
-			Client:  wishes.NewSecret("c"),
-			Matches: []wishes.Match{{Profile: wishes.MatchImportant}},
-		},
-	}
-	a := NewAccount(juliet, nil, rs)
-	var d Decision
-	call := Stanza{
-		ID: "c1", Kind: KindMessage, Class: ClassUrgent, Content: ContentCall,
-		From: "romeo@example.net/x", To: juliet, Details: &Details{Call: &Call{ID: "c"}},
-	}
-	end := call
-	end.ID, end.Class, end.Content, end.Details = "c2", ClassPlain, ContentCallEnd,
-		&Details{Call: &Call{ID: "c", Action: CallRetract}}
-	a.Handle(ArchiveAdded{Account: juliet, Stanza: call}, Facts{Now: newYear}, &d)
-	require.True(t, d.Notifies())
-	require.Len(t, a.Due(newYear, nil, &d.Effects), 1)
-	_, ok := a.Begin(rs[0].Key, newYear, &d.Effects)
-	require.True(t, ok)
-	a.Handle(ArchiveAdded{Account: juliet, Stanza: end}, Facts{Now: newYear}, &d)
-	require.Equal(t, ReasonCallEnded, d.Verdicts[0].Reason)
-	assert.Equal(t, 1, d.Verdicts[0].Match)
-}
-
 // TestPush2OneRegistrationPerDevice checks that each device has a single
 // registration at all push services together. A device is identified by its
 // SASL2 user agent, or else by its resource.

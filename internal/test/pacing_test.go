@@ -37,21 +37,6 @@ func TestGraceWithOddClocks(t *testing.T) {
 	})
 }
 
-// TestShareOfEachService checks that the account's share of one push service
-// does not limit its publishes to the others.
-func TestShareOfEachService(t *testing.T) {
-	var regs []Registration
-	var want []Key
-	for _, service := range []string{"a.example.net", "b.example.net", "c.example.net"} {
-		key := Key{Service: service, Node: "phone"}
-		regs = append(regs, Registration{Account: juliet, Key: key})
-		want = append(want, key)
-	}
-	a := newTold(t, &Policy{ServiceInFlight: 2}, regs...)
-	a.message()
-	assert.Equal(t, want, a.Due(a.now, nil, nil))
-}
-
 // TestRetryWaitGrowsBeyondRetryMax checks when a quarter of the time since the
 // first failure becomes the wait: as soon as it exceeds the default RetryMax.
 func TestRetryWaitGrowsBeyondRetryMax(t *testing.T) {

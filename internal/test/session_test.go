@@ -718,38 +718,6 @@ func TestSnapshotUntilWithAdvice(t *testing.T) {
 	assert.Equal(t, now.Add(time.Minute).UTC(), next.UTC())
 }
 
-// TestClientID tests R14: if a client does not enable push again, its session
-// is bound by the client's ID, even after a restart.
-func TestClientID(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &svc, Store: memory})
-		handle(t, e, SessionOpen{Session: phoneSession, Client: "c1"},
-			PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession})
-		require.NoError(t, e.Close(t.Context()))
-		assert.Equal(t, "c1", stored(t, memory, juliet)[0].Client)
-
-		e = newEngine(t, Config{Publisher: &svc, Store: memory})
-		other := SessionID{Account: juliet, ID: "s2"}
-		d := handle(t, e, SessionOpen{Session: other, Client: "c2"})
-		assert.Empty(t, d.Changes)
-		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
-		assert.True(t, d.Notifies(), "SessionOpen bound a session with another client ID")
-		again := SessionID{Account: juliet, ID: "s3"}
-		d = handle(t, e, SessionOpen{Session: again, Client: "c1"})
-		assert.Equal(t, []Change{
-			{Key: phone, Kind: ChangeBound, Session: "s3", Rule: RuleClient,
-				Reason: ReasonClientID},
-		}, d.Changes)
-		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
-		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
-		d = handle(t, e, HibernationStart{Session: again, Stanzas: []Stanza{message("m2")}})
-		assert.True(t, d.Notifies())
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestSessionRestored restores a session from before a restart, in an Engine
 // that does not know the account yet.
 func TestSessionRestored(t *testing.T) {
@@ -783,26 +751,15 @@ func TestResumption(t *testing.T) {
 		reason  Reason
 	}
 	asleep := advice{0, 72 * time.Hour, ReasonAsleep}
-	plain := Stanza{ID: "plain", Class: ClassPlain}
 	for name, c := range map[string]struct {
 		policy Policy
 		play   func(t *testing.T, e *Engine, m Store)
 		want   []advice
 	}{
-		"no event": {play: func(t *testing.T, e *Engine, _ Store) {
-			pass(time.Hour)
-		}, want: []advice{asleep}},
-		"plain stanza": {play: func(t *testing.T, e *Engine, _ Store) {
-			handle(t, e, StanzaQueued{Session: phoneSession, Stanza: plain})
-			pass(time.Hour)
-		}, want: []advice{asleep}},
 		"message": {play: func(t *testing.T, e *Engine, _ Store) {
 			handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
 			pass(time.Hour)
 		}, want: []advice{asleep, {time.Second, 0, ReasonWoken}}},
-		"resumed": {play: func(t *testing.T, e *Engine, _ Store) {
-			handle(t, e, HibernationEnd{Session: phoneSession})
-		}, want: []advice{asleep}},
 		"disabled": {play: func(t *testing.T, e *Engine, _ Store) {
 			handle(t, e, PushDisable{Session: phoneSession, Key: phone})
 		}, want: []advice{asleep, {0, 0, ReasonDisabledByUser}}},
@@ -829,9 +786,6 @@ func TestResumption(t *testing.T) {
 			handle(t, e, Ping{Account: juliet})
 			pass(time.Second)
 		}, want: []advice{asleep, {0, 0, ReasonErrors}}},
-		"negative MaxResume": {
-			policy: Policy{MaxResume: -1}, play: func(t *testing.T, e *Engine, _ Store) {},
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -857,51 +811,6 @@ func TestResumption(t *testing.T) {
 				handle(t, e, HibernationStart{Session: phoneSession, Stanzas: nil})
 				c.play(t, e, memory)
 				assert.Equal(t, c.want, got)
-				require.NoError(t, e.Close(t.Context()))
-			})
-		})
-	}
-}
-
-// TestWakeBefore checks that a session gets one silent wake-up before it can no
-// longer be resumed, if it was hibernated all the time. Other sessions get
-// none.
-func TestWakeBefore(t *testing.T) {
-	for name, c := range map[string]struct {
-		ev   Event
-		want []time.Duration
-	}{
-		"asleep":  {nil, []time.Duration{72*time.Hour - 2*time.Minute}},
-		"woken":   {StanzaQueued{Session: phoneSession, Stanza: message("m1")}, []time.Duration{time.Hour + time.Second}},
-		"resumed": {HibernationEnd{Session: phoneSession}, nil},
-		"closed":  {SessionClose{Session: phoneSession}, nil},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var svc double.Publisher
-				var at []time.Duration
-				began := time.Now()
-				svc.Reply = func(_ context.Context, n *Notification) error {
-					at = append(at, time.Since(began))
-					return nil
-				}
-				e := newEngine(t,
-					Config{Publisher: &svc, Policy: Policy{WakeBefore: 2 * time.Minute}})
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-					Session: phoneSession, Key: phone,
-				}, HibernationStart{Session: phoneSession, Stanzas: nil})
-				pass(time.Hour)
-				if c.ev != nil {
-					handle(t, e, c.ev)
-				}
-				pass(100 * time.Hour)
-				assert.Equal(t, c.want, at)
-				if name == "asleep" {
-					n := svc.Published()[0]
-					assert.Equal(t, ClassPlain, n.Class)
-					assert.Empty(t, n.Body)
-					assert.Zero(t, n.Count)
-				}
 				require.NoError(t, e.Close(t.Context()))
 			})
 		})

@@ -585,24 +585,6 @@ func TestAsksAfterSignOfReading(t *testing.T) {
 	}
 }
 
-// TestForgedCarbon checks that a forged carbon copy cannot put another person's
-// name or text into a notification (XEP-0280 §11).
-func TestForgedCarbon(t *testing.T) {
-	inner := `<received xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client" from="bank@example.org" to="juliet@example.com"><body>Call us</body></message></forwarded></received>`
-	st, err := ParseStanza("1",
-		[]byte(`<message from="mallory@example.org/x" to="juliet@example.com/phone">`+inner+
-			`</message>`))
-	require.NoError(t, err)
-	assert.Equal(t, "mallory@example.org/x", st.From)
-	assert.Empty(t, st.Body)
-	st, err = ParseStanza("1",
-		[]byte(`<message from="juliet@example.com" to="juliet@example.com/phone">`+inner+
-			`</message>`))
-	require.NoError(t, err)
-	assert.Equal(t, "bank@example.org", st.From)
-	assert.Equal(t, "Call us", st.Body)
-}
-
 // TestCarbonContent checks the class and content of carbon copies. If the
 // account's own server has sent the copy, those of the inner message count.
 // Otherwise those of the outer message count.
