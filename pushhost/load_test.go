@@ -71,10 +71,10 @@ func (c *crowd) announce(n int) (longest time.Duration) {
 // oneAtATime is a database with one connection, on which a query takes some
 // time.
 func oneAtATime(takes time.Duration) func(context.Context) error {
-	connection := make(serverLock, 1)
+	connection := make(chan struct{}, 1) // a mutex would stop virtual time
 	return func(ctx context.Context) error {
-		connection.lock()
-		defer connection.unlock()
+		connection <- struct{}{}
+		defer func() { <-connection }()
 		time.Sleep(takes)
 		return ctx.Err()
 	}

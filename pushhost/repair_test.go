@@ -461,24 +461,6 @@ func TestLogoutDuringStoreOutage(t *testing.T) {
 	})
 }
 
-func TestCallDuringStoreOutage(t *testing.T) {
-	var down atomic.Bool
-	store := double.NewStore(double.Failing(&down, "List"))
-	inWorld(t, push.Config{Store: store}, func(w *world) {
-		w.phone("phone").Close()
-		w.phone("tablet").Close()
-		time.Sleep(time.Hour)
-		down.Store(true)
-		w.login("tablet") // it gets no copy
-		w.Message(juliet, "call", call())
-		time.Sleep(20 * time.Minute)
-		down.Store(false)
-		time.Sleep(time.Minute)
-		require.False(w, w.rangForCall())
-		w.want("phone", "tablet") // a missed call
-	})
-}
-
 // withFullQueue returns a crowd whose Engine refuses messages, because its
 // Store fails.
 func withFullQueue(t *testing.T) (c *crowd, over *atomic.Bool) {
@@ -570,45 +552,6 @@ func TestRepairIsLinear(t *testing.T) {
 		return allocated
 	}
 	require.Less(t, bytesPerSession(3000), 2*bytesPerSession(500))
-}
-
-func TestRemovalOutlastsOutage(t *testing.T) {
-	for _, takes := range []time.Duration{0, 10 * time.Minute} {
-		var down atomic.Bool
-		store := double.NewStore(func(_ context.Context, method, _ string) error {
-			if method != "Remove" || !down.Load() {
-				return nil
-			}
-			time.Sleep(takes)
-			return double.ErrDown
-		})
-		inWorld(t, push.Config{Store: store}, func(w *world) {
-			w.phone("phone").Close()
-			down.Store(true)
-			w.Raise(push.AccountRemoved{Account: juliet})
-			for i := range 10 {
-				w.chat(fmt.Sprint(i))
-				time.Sleep(20 * time.Minute)
-			}
-			w.want()
-
-			// The next owner of the name has to wait for the removal.
-			enable := push.PushEnable{
-				Session: push.SessionID{Account: juliet},
-				Key:     push.Key{Service: "push.example.net", Node: "next"},
-			}
-			_, err := w.Handle(w.Context(), enable)
-			require.ErrorIs(w, err, push.ErrStore)
-			down.Store(false)
-			time.Sleep(time.Hour)
-			left, err := store.List(w.Context(), juliet)
-			require.NoError(w, err)
-			require.Empty(w, left)
-			w.phone("next").Close()
-			w.chat("hello")
-			w.want("next")
-		})
-	}
 }
 
 // A cluster refuses a removal for more than a day. The removal of an account

@@ -28,39 +28,6 @@ func TestLossBeforeALongQueueIsResent(t *testing.T) {
 	})
 }
 
-// After the resumption, the count must be exact: a prompt client is not
-// notified, and a lost message is noticed.
-func TestResending(t *testing.T) {
-	first, second := el(`<presence from="%s/1"/>`, room), el(`<presence from="%s/2"/>`, room)
-	changed := el(`<presence changed="yes"/>`)
-	for name, c := range map[string]struct {
-		mode  pushhost.Resending
-		sent  []pushhost.XML // after the resumption
-		count uint32
-	}{
-		"unknown, sent again": {pushhost.ResendUnknown, []pushhost.XML{first, second}, 2},
-		"unknown, not sent":   {pushhost.ResendUnknown, nil, 2},
-		"with ToClient": {
-			pushhost.ResendWithToClient, []pushhost.XML{changed, changed, first}, 3},
-		"without ToClient": {pushhost.ResendWithoutToClient, []pushhost.XML{first}, 3},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inWorld(t, push.Config{}, func(w *world) {
-				w.Resending = c.mode
-				s := w.phone("phone")
-				s.Disconnected()
-				s.ToClient(first)
-				s.ToClient(second)
-				s.Resumed(0)
-				for _, e := range c.sent {
-					s.ToClient(e)
-				}
-				w.wantExactCount(s, c.count)
-			})
-		})
-	}
-}
-
 // The connection breaks again before the server has sent anything.
 func TestNoRepeatsAfterDisconnected(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {

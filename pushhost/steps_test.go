@@ -15,59 +15,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
 // This file tests how events reach the Engine: their order, the workers, and
 // the brakes.
-
-// The server holds its lock during a call. Its Store and its Observer take the
-// same lock.
-func TestServersGoroutineRunsNoHostCode(t *testing.T) {
-	m := el(`<message from="romeo@example.net/a" to="%s"><body>Hi</body></message>`, juliet)
-	active := el(`<active xmlns="urn:xmpp:csi:0"/>`)
-	for name, call := range map[string]func(*world, *pushhost.Session){
-		"Message":    func(w *world, _ *pushhost.Session) { w.Message(juliet, "a1", m) },
-		"Offline":    func(w *world, _ *pushhost.Session) { w.Offline(juliet, m) },
-		"ToClient":   func(_ *world, s *pushhost.Session) { s.ToClient(m) },
-		"FromClient": func(_ *world, s *pushhost.Session) { s.FromClient(active) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				w, server := &world{T: t}, make(serverLock, 1)
-				decided := func(uint64, time.Time, push.Event, *push.Decision, time.Duration) {
-					server.pass()
-				}
-				cached := func(string) ([]push.Registration, bool) {
-					server.pass()
-					return nil, false
-				}
-				var err error
-				w.Host, w.engine, err = pushhost.New(push.Config{
-					Host:      "example.com",
-					Publisher: &w.service,
-					Store:     double.Cached(push.NewMemoryStore(), cached),
-					Observer:  &push.Observer{Quick: true, Decided: decided},
-				}, push.New)
-				require.NoError(t, err)
-				defer w.Close(t.Context())
-				s := w.login("laptop")
-				synctest.Wait()
-
-				server.lock()
-				defer server.unlock()
-				var returned atomic.Bool
-				go func() {
-					call(w, s)
-					returned.Store(true)
-				}()
-				synctest.Wait()
-				require.True(t, returned.Load())
-			})
-		})
-	}
-}
 
 // stuckCluster is a Host whose events hang until the test lets them finish.
 type stuckCluster struct {

@@ -409,18 +409,6 @@ func (f chatsFunc) Chat(_ context.Context, _, chat string) (push.ChatInfo, error
 	return f(chat), nil
 }
 
-// serverLock is a lock for which a goroutine can wait in virtual time.
-type serverLock chan struct{}
-
-func (l serverLock) lock()   { l <- struct{}{} }
-func (l serverLock) unlock() { <-l }
-
-// pass waits until the lock is free.
-func (l serverLock) pass() {
-	l.lock()
-	l.unlock()
-}
-
 // answerWith lets f answer the events of later calls.
 func (w *world) answerWith(f engineFunc) {
 	synctest.Wait()

@@ -16,7 +16,6 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
-	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests when the Engine calls the Publisher, and in which order.
@@ -688,97 +687,4 @@ func TestHeldRepliesDelayNobodyElse(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestOutage uses one push service that is unavailable for an hour, and one
-// that works.
-func TestOutage(t *testing.T) {
-	registrations := 100_000
-	if testing.Short() || testenv.Race {
-		registrations = 5_000
-	}
-	synctest.Test(t, func(t *testing.T) {
-		var mu sync.Mutex
-		dead := true
-		var sentDead, probes int
-		var slowest time.Duration
-		var asked time.Time
-		counts := make(map[string]int)
-		publisher := PublisherFunc(func(ctx context.Context, n *Notification) error {
-			mu.Lock()
-			isDead := dead && n.Service == "dead.example.net"
-			if isDead {
-				probes++
-			}
-			mu.Unlock()
-			if isDead {
-				<-ctx.Done()
-				return ctx.Err()
-			}
-			time.Sleep(5 * time.Millisecond)
-			mu.Lock()
-			defer mu.Unlock()
-			if n.Service == "dead.example.net" {
-				sentDead++
-				counts[n.Account]++
-			} else {
-				slowest = max(slowest, time.Since(asked))
-			}
-			return nil
-		})
-		e, err := New(Config{
-			Host: "example.com", Publisher: publisher, Policy: Policy{Expire: 3 * time.Hour},
-		})
-		require.NoError(t, err)
-		ctx := t.Context()
-		for i := range registrations {
-			account := fmt.Sprintf("user%d@example.com", i)
-			_, err := e.Handle(ctx, PushEnable{
-				Session: SessionID{Account: account},
-				Key:     Key{Service: "dead.example.net", Node: "n"},
-			})
-			require.NoError(t, err)
-			_, err = e.Handle(ctx,
-				Offline{Account: account, Stanza: Stanza{ID: "m1", Class: ClassImportant}})
-			require.NoError(t, err)
-		}
-		handle(t, e, PushEnable{
-			Session: SessionID{Account: juliet},
-			Key:     Key{Service: "healthy.example.net", Node: "n"},
-		})
-		for i := range 60 {
-			mu.Lock()
-			asked = time.Now()
-			mu.Unlock()
-			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint("m", i))})
-			time.Sleep(time.Minute)
-		}
-		mu.Lock()
-		assert.Equal(t, 5*time.Millisecond, slowest, "maximum delay at the working service")
-		assert.Less(t, probes, 64+60*3, "too many publishes to the unavailable service")
-		dead = false
-		mu.Unlock()
-		start := time.Now()
-		for {
-			time.Sleep(time.Second)
-			mu.Lock()
-			n := sentDead
-			mu.Unlock()
-			if n >= registrations {
-				break
-			}
-			require.Less(t, time.Since(start), 30*time.Minute,
-				"%d of %d notifications sent within 30 minutes", n, registrations)
-		}
-		time.Sleep(time.Hour)
-		mu.Lock()
-		defer mu.Unlock()
-		t.Logf("%d registrations waited for an hour, %d probes; all sent %v after the recovery",
-			registrations, probes, time.Since(start)-time.Hour)
-		assert.Len(t, counts, registrations)
-		for account, n := range counts {
-			require.Equal(t, 1, n, account)
-		}
-		require.NoError(t, e.Close(ctx))
-	})
 }

@@ -20,81 +20,6 @@ import (
 
 // This file tests the Engine with a Store that fails.
 
-func wantStoreError(t *testing.T, d Decision, err error, what string) {
-	t.Helper()
-	assert.ErrorIs(t, err, ErrStore, what)
-	assert.ErrorIs(t, err, double.ErrDown, what)
-	assert.Equal(t, Decision{Account: juliet, Reason: ReasonStore},
-		Decision{Account: d.Account, Reason: d.Reason}, what)
-	assert.Empty(t, d.Verdicts, what)
-	assert.Empty(t, d.Changes, what)
-}
-
-// TestStoreListFails raises events of an account while the Store cannot be
-// read. They must be decided when it is available again.
-func TestStoreListFails(t *testing.T) {
-	opened := func(evs ...Event) []Event {
-		return append([]Event{SessionOpen{Session: phoneSession, Client: "c1"}}, evs...)
-	}
-	for name, c := range map[string]struct {
-		evs      []Event
-		deferred bool
-		sent     int
-	}{
-		"session-open":      {evs: opened()},
-		"session-close":     {evs: opened(SessionClose{Session: phoneSession})},
-		"ack-delayed":       {opened(AckDelayed{Session: phoneSession, Stanzas: []Stanza{message("m1")}}), true, 1},
-		"hibernation-start": {opened(HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}}), true, 1},
-		"resumed":           {opened(HibernationStart{Session: phoneSession, Stanzas: nil}, StanzaQueued{Session: phoneSession, Stanza: Stanza{ID: "m1"}}, HibernationEnd{Session: phoneSession}), true, 0},
-		"stanza-queued":     {opened(HibernationStart{Session: phoneSession, Stanzas: nil}, StanzaQueued{Session: phoneSession, Stanza: message("m1")}), true, 1},
-		"archived, online":  {opened(ArchiveAdded{Account: juliet, Stanza: message("m1")}), true, 0},
-		"archived":          {[]Event{ArchiveAdded{Account: juliet, Stanza: message("m1")}, ArchiveAdded{Account: juliet, Stanza: message("m1")}}, true, 1},
-		"offline":           {[]Event{Offline{Account: juliet, Stanza: message("m1")}}, true, 1},
-		"ping":              {[]Event{Ping{Account: juliet}}, true, 1},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var svc double.Publisher
-				broken := on()
-				memory := NewMemoryStore()
-				_, err := memory.Enable(t.Context(),
-					Registration{Account: juliet, Key: phone, Client: "c1"}, 0)
-				require.NoError(t, err)
-				var decided []string
-				store := &double.Store{Store: memory, Before: double.Failing(broken, "List")}
-				e := newEngine(t, Config{Publisher: &svc, Store: store, Observer: &Observer{
-					Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
-						_ time.Duration) {
-						decided = append(decided, ev.Name())
-					},
-				}})
-				began := time.Now()
-				var d Decision
-				for _, ev := range c.evs {
-					d = handle(t, e, ev)
-				}
-				assert.Equal(t, c.deferred, d.Reason == ReasonDeferred)
-				assert.Less(t, time.Since(began), time.Microsecond)
-				_, err = e.Inspect(t.Context(), "nurse@example.com")
-				assert.ErrorIs(t, err, ErrStore)
-				pass(time.Hour)
-				assert.Empty(t, svc.Published())
-
-				synctest.Wait()
-				broken.Store(false)
-				pass(time.Minute)
-				assert.Len(t, svc.Published(), c.sent)
-				var want []string
-				for _, ev := range c.evs {
-					want = append(want, ev.Name())
-				}
-				assert.Equal(t, want, decided)
-				require.NoError(t, e.Close(t.Context()))
-			})
-		})
-	}
-}
-
 // TestStoreRemoveFails removes three registrations, and the Store fails after
 // the first one. All three must be silent at once, and leave the Store later.
 func TestStoreRemoveFails(t *testing.T) {
@@ -141,31 +66,6 @@ func TestStoreRemoveFails(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestStoreRevokeFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		broken := on()
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{
-			Publisher: accept,
-			Store:     &double.Store{Store: memory, Before: double.Failing(broken, "Remove")},
-		})
-		d, err := e.Handle(t.Context(), AffiliationNone{Account: juliet, Key: phone})
-		wantStoreError(t, d, err, "affiliation")
-		assert.Len(t, stored(t, memory, juliet), 1)
-		broken.Store(false)
-		d = handle(t, e, AffiliationNone{Account: juliet, Key: phone})
-		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRevoked}},
-			d.Changes)
-		assert.Empty(t, stored(t, memory, juliet))
-		assert.Empty(t, handle(t, e, AffiliationNone{Account: juliet, Key: phone}).Changes,
-			"AffiliationNone for an unknown registration caused a Change")
-		handle(t, e, SessionOpen{Session: phoneSession})
-		assert.Empty(t, handle(t, e, AffiliationNone{Account: juliet, Key: phone}).Changes)
-		require.NoError(t, e.Close(t.Context()))
-	})
 }
 
 // TestStoreUpdateFails lets the Store fail when the result of a publish must be

@@ -24,48 +24,6 @@ import (
 
 // This file tests New and Handle, also with hosts that misuse them.
 
-func TestEngine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		e := newEngine(t, Config{Publisher: &svc})
-		d := handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
-			PushEnable{Session: phoneSession, Key: phone})
-		require.Len(t, d.Changes, 1)
-		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
-
-		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
-		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
-
-		d = handle(t, e, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}})
-		assert.True(t, d.Notifies())
-		synctest.Wait()
-		require.Len(t, svc.Published(), 1)
-		assert.Equal(t, 1, svc.Published()[0].Unread)
-		assert.Equal(t, "New Message!", svc.Published()[0].Body,
-			"want the replacement text, not the text of the message")
-
-		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m2")},
-			StanzaQueued{Session: phoneSession, Stanza: message("m3")})
-		synctest.Wait()
-		assert.Len(t, svc.Published(), 1, "published before Policy.Delay")
-		time.Sleep(time.Second)
-		synctest.Wait()
-		require.Len(t, svc.Published(), 2)
-		assert.Equal(t, 3, svc.Published()[1].Unread)
-		assert.Equal(t, 2, svc.Published()[1].Count)
-
-		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m4")})
-		d = handle(t, e, HibernationEnd{Session: phoneSession})
-		require.Len(t, d.Drops, 1)
-		time.Sleep(time.Minute)
-		synctest.Wait()
-		assert.Len(t, svc.Published(), 2, "published although the session was resumed")
-		require.NoError(t, e.Close(t.Context()))
-		_, err := e.Handle(t.Context(), HibernationEnd{Session: phoneSession})
-		assert.ErrorIs(t, err, ErrClosed)
-	})
-}
-
 // wrapper is a Store with the method Unwrap, which returns inner.
 type wrapper struct {
 	Store

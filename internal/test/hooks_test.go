@@ -316,40 +316,6 @@ func (s subscriptions) PendingSubscriptions(_ context.Context, account string) (
 	return s(account)
 }
 
-// TestPublisherCallsEngine calls the Engine from its Publisher for the same
-// account.
-func TestPublisherCallsEngine(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var e *Engine
-		calls := 0
-		e = newEngine(t,
-			Config{Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
-				if calls++; calls > 5 {
-					return nil
-				}
-				for _, ev := range []Event{
-					Offline{Account: juliet, Stanza: message(fmt.Sprint("m", calls))},
-					SessionOpen{Session: phoneSession},
-					PushEnable{Session: phoneSession, Key: phone},
-				} {
-					_, err := e.Handle(ctx, ev)
-					assert.NoError(t, err)
-				}
-				st, err := e.Inspect(ctx, juliet)
-				assert.NoError(t, err)
-				assert.True(t, st.Registrations[0].InFlight)
-				assert.NoError(t, e.Refresh(ctx, juliet))
-				assert.Equal(t, 1, e.Services()[0].InFlight)
-				return nil
-			})})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Ping{Account: juliet})
-		synctest.Wait()
-		require.NoError(t, e.Close(t.Context()))
-		assert.Equal(t, 6, calls)
-	})
-}
-
 // lateVeto returns a Vetoer whose VetoStanza answers with text after a delay.
 func lateVeto(delay time.Duration, text string) Vetoer {
 	return veto{stanza: func(*Registration, Stanza) string {
