@@ -476,6 +476,12 @@ func TestCallPreemptsPublish(t *testing.T) {
 		"slow Vetoer":                          {cfg: Config{Veto: lateVeto(time.Second, "")}, call: 3 * time.Second, want: []string{"1s j important 1", "4s j urgent 2"}},
 		"Publisher returns late":               {deaf: 10 * time.Second, call: 3 * time.Second, want: []string{"0s j important 1", "10s j urgent 2"}},
 		"Publisher returns after ReplyTimeout": {deaf: 40 * time.Second, call: 3 * time.Second, want: []string{"0s j important 1", "40s j urgent 2"}},
+		"old registrations": {
+			cfg: Config{
+				Store: double.NewStore(nil), Policy: Policy{ReplyTimeout: 5 * time.Minute},
+			},
+			call: 4 * time.Minute, want: []string{"0s j important 1", "4m0s j urgent 2"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -490,7 +496,7 @@ func TestCallPreemptsPublish(t *testing.T) {
 				go handle(t, e, Offline{Account: juliet, Stanza: incoming("c1")})
 				pass(max(c.deaf, 8*time.Second) - time.Millisecond)
 				svc.answers()
-				pass(time.Minute)
+				pass(time.Hour)
 				assert.Equal(t, c.want, svc.log()[:len(c.want)])
 				closeAtOnce(t, e)
 			})
@@ -687,4 +693,33 @@ func TestHeldRepliesDelayNobodyElse(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The Publisher hangs for each new device of an account. After 16 such calls,
+// the Engine reports why it makes no further one.
+func TestHangingPublishesOfAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		free := make(chan struct{})
+		defer close(free)
+		svc := double.Publisher{Reply: func(context.Context, *Notification) error {
+			<-free
+			return nil
+		}}
+		var last Reply
+		replied := func(_ time.Time, _ *Notification, r Reply, _ Result, _ time.Duration) {
+			last = r
+		}
+		e := newEngine(t, Config{Publisher: &svc, Observer: &Observer{Replied: replied}})
+		s := SessionID{Account: juliet}
+		for i := range 17 {
+			id := fmt.Sprint(i)
+			handle(t, e, PushEnable{Session: s, Key: node(id)},
+				Offline{Account: juliet, Stanza: message(id)})
+			pass(time.Hour)
+			handle(t, e, PushDisable{Session: s, Key: node(id)})
+		}
+		assert.Len(t, svc.Published(), 16)
+		assert.ErrorIs(t, last.Failure, ErrUnsendable)
+		require.NoError(t, e.Close(t.Context()))
+	})
 }

@@ -546,3 +546,32 @@ func TestCloseTimeGrowsLinearly(t *testing.T) {
 	few := closing(500)
 	assert.Less(t, closing(5000), 10*few)
 }
+
+// Close does not wait for a read before a publish. It also ends a call of
+// Enable, for which a client waits.
+func TestCloseEndsStoreCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hangs := ""
+		store := double.NewStore(func(ctx context.Context, method, _ string) error {
+			if method == hangs {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+		e := newEngine(t, Config{Publisher: accept, Store: store.Full()})
+		sleeping(t, e, juliet)
+		hangs = "List"
+		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: incoming("c1")})
+		synctest.Wait()
+		began := time.Now()
+		require.NoError(t, e.Close(t.Context()))
+		assert.Less(t, time.Since(began), time.Millisecond)
+
+		hangs = "Enable"
+		e = newEngine(t, Config{Publisher: accept, Store: store.Full()})
+		time.AfterFunc(time.Second, func() { _ = closeWithin(t, e, time.Second) })
+		_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
+		assert.ErrorIs(t, err, context.Canceled)
+		assert.Less(t, time.Since(began), 3*time.Second)
+	})
+}

@@ -60,7 +60,10 @@ func TestStoreRemoveFails(t *testing.T) {
 				assert.Len(t, stored(t, memory, juliet), 2)
 				require.NoError(t, e.Refresh(t.Context(), juliet))
 				assert.Equal(t, ReasonNoRegistration, handle(t, e, Ping{Account: juliet}).Reason)
+				keep(t, memory, juliet, node("n4")) // only the next try finds it
+				changes := append(d.Changes, Change{})
 				pass(time.Second)
+				assert.Zero(t, changes[3], "the next try wrote to the caller's Decision")
 				assert.Empty(t, stored(t, memory, juliet))
 				require.NoError(t, e.Close(t.Context()))
 			})

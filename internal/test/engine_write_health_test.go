@@ -535,12 +535,11 @@ func TestUpdateReturnsAfterTimeout(t *testing.T) {
 }
 
 // TestStoreRetryIsNotEarly lets a write fail. It must not be tried again
-// earlier because a notification becomes due.
+// earlier because a notification becomes due, and must cause no read.
 func TestStoreRetryIsNotEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		e := newEngine(t, Config{
-			Publisher: accept, Store: double.NewStore(double.Failing(on(), "Update")),
-		})
+		store := double.NewStore(double.Failing(on(), "Update", "List"))
+		e := newEngine(t, Config{Publisher: accept, Store: store})
 		handle(t, e, SessionOpen{Session: phoneSession},
 			PushEnable{Session: phoneSession, Key: phone}, HibernationStart{Session: phoneSession},
 			StanzaQueued{Session: phoneSession, Stanza: Stanza{ID: "p1", Class: ClassPlain}})
@@ -548,6 +547,8 @@ func TestStoreRetryIsNotEarly(t *testing.T) {
 		handle(t, e, Ping{Account: juliet})
 		pass(900 * time.Millisecond)
 		assert.Equal(t, 1, e.Store().Fails)
+		handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")},
+			StanzaQueued{Session: phoneSession, Stanza: message("m2")})
 		pass(200 * time.Millisecond)
 		assert.Equal(t, 2, e.Store().Fails)
 		require.NoError(t, e.Close(t.Context()))

@@ -32,14 +32,19 @@ func TestStoreHangs(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				memory := NewMemoryStore()
 				hangs := false
+				store := &double.Store{Store: memory}
+				store.Before = func(context.Context, string, string) error {
+					if hangs {
+						time.Sleep(40 * time.Second)
+					}
+					return nil
+				}
+				var reported atomic.Bool
+				report := func(_ string, _ time.Time, _ string, _ time.Duration, err error) {
+					reported.Store(err != nil)
+				}
 				e := newEngine(t,
-					Config{Publisher: accept, Store: &double.Store{Store: memory,
-						Before: func(context.Context, string, string) error {
-							if hangs {
-								time.Sleep(40 * time.Second)
-							}
-							return nil
-						}}})
+					Config{Publisher: accept, Store: store, Observer: &Observer{Stored: report}})
 				handle(t, e, SessionOpen{Session: phoneSession},
 					PushEnable{Session: phoneSession, Key: phone})
 				synctest.Wait()
@@ -55,6 +60,9 @@ func TestStoreHangs(t *testing.T) {
 				assert.Equal(t, want, Decision{Account: d.Account, Reason: d.Reason})
 				synctest.Wait()
 				assert.True(t, e.Store().Away)
+				if _, ok := ev.(PushEnable); ok {
+					assert.True(t, reported.Load(), "the Observer got no error")
+				}
 				pass(time.Minute)
 				assert.Equal(t, want, Decision{Account: d.Account, Reason: d.Reason},
 					"the Decision was changed after Handle had returned")
@@ -571,10 +579,14 @@ func TestRemovalsAreLimited(t *testing.T) {
 				require.ErrorIs(t, err, ErrStore)
 			}
 			assert.Equal(t, want+2, parts(e)["removals"])
+			// The repeated removal would remove a new registration too.
+			_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
+			assert.ErrorIs(t, err, ErrStore)
+			handle(t, e, PushEnable{Session: phoneSession, Key: node("tablet")})
 			handle(t, e, SessionClose{Session: phoneSession})
 			down.Store(false)
 			pass(time.Hour)
-			assert.Empty(t, stored(t, store, juliet))
+			assert.Len(t, stored(t, store, juliet), 1)
 			assert.Empty(t, parts(e))
 			closeAtOnce(t, e)
 		})

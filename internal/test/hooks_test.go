@@ -797,3 +797,20 @@ func TestNegativePendingSubscriptions(t *testing.T) {
 	require.NoError(t, e.Close(t.Context()))
 	assert.Zero(t, svc.Published()[0].Pending)
 }
+
+// The Vetoer is also asked about a disabled registration that is tried again.
+func TestVetoOfRetry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{
+			Publisher: refusing("cancel", "gone"), Policy: Policy{RetryDisabled: time.Hour},
+			Veto: veto{stanza: func(_ *Registration, st Stanza) string {
+				return map[string]string{"spam": "blocked"}[st.ID]
+			}},
+		})
+		raise(t, e, message("m1"), juliet)
+		pass(2 * time.Hour)
+		d := handle(t, e, Offline{Account: juliet, Stanza: message("spam")})
+		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
+		closeAtOnce(t, e)
+	})
+}
