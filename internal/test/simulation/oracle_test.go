@@ -114,6 +114,18 @@ func (d *device) published(pub *publish, n *push.Notification, err error, isIgno
 	d.backoff.add(now, now+min(max((now-d.failingSince)/4, 5*time.Minute), time.Hour))
 }
 
+// excuseSlowStart records the call of a hook before a publish. If the push
+// service gets one publish at a time, its other phones wait for that call too.
+func (u *user) excuseSlowStart(call *span) {
+	for _, d := range u.devices {
+		for _, l := range []*line{d.line(d.service + " is silent"), d.line(d.service + " ignores")} {
+			if l.full.overlap(call.from-slowStart, call.from) {
+				l.full = append(l.full, call)
+			}
+		}
+	}
+}
+
 // stopped records what the end of a process may have lost of the user's state.
 func (u *user) stopped(e *ending) {
 	// A kill loses the last seconds. Close loses nothing unless it says so.
@@ -143,8 +155,9 @@ func (u *user) stopped(e *ending) {
 // without knowing which messages have notified.
 func (p *process) keptFailed(call span) {
 	p.keptCalls++
+	p.keptSince = cmp.Or(p.keptSince, call.from)
 	if p.keptCalls <= 2 {
-		p.starting.add(call.from, min(call.to+time.Second, p.startedAt+storeTurn))
+		p.starting.add(call.from, min(call.to+time.Second, p.keptSince+storeTurn))
 	}
 	if p.keptCalls == 1 && call.to < call.from+storeTurn {
 		return

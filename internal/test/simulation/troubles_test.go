@@ -24,6 +24,7 @@ var (
 		"Unread", "PendingSubscriptions", "Elsewhere", "Chat", "Contact", "VetoStanza",
 		"VetoPublish", "ResumeTimeout", "Observer", "Quick", "Logger",
 	}
+	publishHooks = []string{"Unread", "PendingSubscriptions", "VetoPublish"}
 	// replies contains the errors with which a push service can answer.
 	replies = map[string]error{
 		"is busy":   &push.ReplyError{Type: "wait", Condition: "resource-constraint"},
@@ -173,8 +174,10 @@ type process struct {
 	owed     map[decided]bool // see ledger
 	// failedVetoes counts the calls of VetoStanza that have given no answer.
 	failedVetoes int
-	keptCalls    int // see keptFailed
 	startedAt    time.Duration
+	// See keptFailed.
+	keptCalls int
+	keptSince time.Duration
 }
 
 var errEnded = errors.New("the process has ended")
@@ -293,6 +296,9 @@ func (p *process) callHook(ctx context.Context, hook, account string) error {
 	if u != nil {
 		call := u.hookCalls.add(p.now(), p.now()+hookTurn)
 		defer func() { call.to = min(call.to, p.now()) }()
+		if slices.Contains(publishHooks, hook) {
+			u.excuseSlowStart(call)
+		}
 	}
 	if hook == "VetoStanza" && (tr.how != "is slow" || tr.delay > hookTurn) {
 		p.failedVetoes++
