@@ -94,6 +94,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 		}
 	case AccountRemoved:
 		a.handleRemoved(d)
+	case Groupchat: // upToDate never returns it, but the switch must list all events
 	}
 }
 
