@@ -135,7 +135,7 @@ type serviceQueue struct {
 	// accepted is when the latest successful attempt began, or zero.
 	accepted instant
 	// keepUntil is the earliest time at which sweep can remove the queue.
-	keepUntil time.Time
+	keepUntil instant
 }
 
 const (
@@ -255,7 +255,7 @@ func (d *Dispatcher) sweep() {
 	defer d.mu.Unlock()
 	now := d.now()
 	for name, q := range d.queues.All() {
-		if q.Waiting() == 0 && len(q.attempts) == 0 && now.After(q.keepUntil) {
+		if q.Waiting() == 0 && len(q.attempts) == 0 && toInstant(now) > q.keepUntil {
 			d.queues.Delete(name)
 		}
 	}
@@ -266,9 +266,7 @@ func (d *Dispatcher) sweep() {
 
 // keepFor keeps sweep from removing the queue until the given time has passed.
 func (q *serviceQueue) keepFor(d time.Duration, now time.Time) {
-	if until := now.Add(d); until.After(q.keepUntil) {
-		q.keepUntil = until
-	}
+	q.keepUntil = max(q.keepUntil, toInstant(now.Add(d)))
 }
 
 // startAttempts starts an attempt for each notification that gets a slot now.

@@ -59,9 +59,9 @@ type Engine struct {
 	shards [shardCount]shard
 
 	// Close sets the following fields in this order.
-	closing   atomic.Bool   // Handle accepts no more events
-	closed    atomic.Bool   // the Engine has stopped
-	closeDone chan struct{} // closed when Close has finished
+	closing   atomic.Bool // Handle accepts no more events
+	closed    atomic.Bool // the Engine has stopped
+	closeDone line.Signal // Close has finished
 
 	// storeCtx is the context for calls of the Store. Close ends it before it
 	// calls the Keeper. rereadCtx is the context for reading registrations that
@@ -170,7 +170,7 @@ func New(cfg Config) (*Engine, error) {
 
 // newEngine returns an Engine that has not started anything.
 func newEngine(cfg Config) *Engine {
-	e := &Engine{closeDone: make(chan struct{})}
+	e := new(Engine)
 	e.init(cfg)
 	e.storeCtx, e.endStoreCalls = context.WithCancel(e.ctx)
 	e.rereadCtx, e.endRereads = context.WithCancel(e.storeCtx)
@@ -432,7 +432,7 @@ func (e *Engine) lockOrDefer(ctx context.Context, s *shard, name string, ev Even
 		}
 		en = s.accounts.Get(name)
 	}
-	useCache := reads && (en == nil || !en.Loaded()) && e.restoring.readsAllowed.Load()
+	useCache := reads && (en == nil || !en.Loaded()) && e.restoring.readsAllowed.IsSet()
 	if useCache && !cached.isCurrent(s) {
 		s.mu.Unlock()
 		*cached = e.readCache(s, name)
@@ -739,11 +739,8 @@ func (en *entry) isBusy() bool {
 // armTimer sets the shard's timer to the earliest time in s.queue. s.mu must be
 // held.
 func (s *shard) armTimer(e *Engine, now time.Time) {
-	next := s.queue.Next()
-	if next.IsZero() || e.closed.Load() {
-		return
-	}
-	if !s.timerAt.IsZero() && !next.Before(s.timerAt) { // the timer fires early enough
+	next := deadline.Earlier(s.timerAt, s.queue.Next())
+	if next.Equal(s.timerAt) || e.closed.Load() {
 		return
 	}
 	s.timerAt = next

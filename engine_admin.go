@@ -250,7 +250,13 @@ type probePort = probe.Port
 // watchedEngine implements probe.Engine.
 type watchedEngine struct{ *Engine }
 
-func (w watchedEngine) HasChecked(account string) bool { return w.strict.hasChecked(account) }
+// HasChecked reports whether the Engine has checked an event of an account. The
+// account must be in prepared form.
+func (w watchedEngine) HasChecked(account string) bool {
+	w.strict.mu.Lock()
+	defer w.strict.mu.Unlock()
+	return w.strict.accounts[account] != nil
+}
 
 // sizes implements probe.Sizes.
 func (e *Engine) sizes() map[string]int {
@@ -258,8 +264,18 @@ func (e *Engine) sizes() map[string]int {
 		"counted deferred":  int(e.deferredCount.Load()),
 		"counted unwritten": int(e.unwrittenCount.Load()),
 		"operations":        int(e.ops.n.Load()),
+		"background":        e.writes.Waiting(),
+		"reads":             e.reads.Waiting() + e.rereads.Waiting(),
+		"removals":          int(e.removalCount.Load()),
 	}
-	e.eachShard(func(s *shard) { s.addSizes(sizes) })
+	e.eachShard(func(s *shard) {
+		sizes["accounts"] += s.accounts.Len()
+		sizes["fingerprints"] += s.accounts.Fingerprints()
+		sizes["scheduled"] += s.queue.Len()
+		for _, en := range s.accounts.All() {
+			en.addSizes(sizes)
+		}
+	})
 	e.dispatcher.addSizes(sizes)
 	for _, h := range e.hooks.named() {
 		sizes["hanging"] += h.Hanging()
@@ -267,20 +283,8 @@ func (e *Engine) sizes() map[string]int {
 	for _, q := range e.usedQueues {
 		sizes["callback queues"] += q.Len()
 	}
-	sizes["background"] = e.writes.Waiting()
-	sizes["reads"] = e.reads.Waiting() + e.rereads.Waiting()
-	sizes["removals"] = int(e.removalCount.Load())
 	maps.DeleteFunc(sizes, func(_ string, n int) bool { return n == 0 })
 	return sizes
-}
-
-func (s *shard) addSizes(sizes map[string]int) {
-	sizes["accounts"] += s.accounts.Len()
-	sizes["fingerprints"] += s.accounts.Fingerprints()
-	sizes["scheduled"] += s.queue.Len()
-	for _, en := range s.accounts.All() {
-		en.addSizes(sizes)
-	}
 }
 
 func (en *entry) addSizes(sizes map[string]int) {

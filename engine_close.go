@@ -54,14 +54,12 @@ func (e *Engine) Close(ctx context.Context) error {
 		e.selectHistories() // for the error
 	}
 	e.closed.Store(true)
-	if e.keeper != nil {
-		unclaim(e.keeper, weak.Make(e))
-	}
+	unclaim(e.keeper, weak.Make(e))
 	e.dispatcher.stop(ctx)
 	e.eachShard(func(s *shard) { stopTimer(s.timer) })
 	stopTimer(e.restoring.timer)
 	err := e.removeAccounts()
-	close(e.closeDone)
+	e.closeDone.Set(true)
 	return err
 }
 
@@ -69,15 +67,13 @@ func (e *Engine) Close(ctx context.Context) error {
 // ctx only if that call has not finished.
 func (e *Engine) waitUntilClosed(ctx context.Context) error {
 	select {
-	case <-e.closeDone:
+	case <-e.closeDone.C():
 	case <-ctx.Done():
 	}
-	select {
-	case <-e.closeDone:
+	if e.closeDone.IsSet() {
 		return nil
-	default:
-		return ctx.Err()
 	}
+	return ctx.Err()
 }
 
 // sendAndStore sends the pending notifications, and stores those that remain.
@@ -299,12 +295,9 @@ func (en *entry) waitsForStore() bool {
 // in flight, or stanzas that can still become notifications (see
 // missingEvents). The shard's mu must be held.
 func (en *entry) hasUnsent() bool {
-	for _, r := range en.regs {
-		if r.pace.pending() || r.hasMissing() {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(en.regs, func(r *registration) bool {
+		return r.pace.pending() || r.hasMissing()
+	})
 }
 
 // eachShard calls f for each shard, with its mu held.

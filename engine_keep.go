@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 	"weak"
+
+	"github.com/xmpp-push/push/internal/line"
 )
 
 // This file stores snapshots in a Keeper, and restores them at the start.
@@ -84,8 +86,8 @@ func (e *Engine) needsSnapshot(en *entry) bool {
 	return en.hasUnsent() || en.stored.forHistory || e.cfg.Keep == KeepAll && en.hasHistory(e.now())
 }
 
-// snapshotSeed is the seed for the checksums of snapshots.
-var snapshotSeed = maphash.MakeSeed()
+// hashSeed is the seed for the hashes of snapshots and texts.
+var hashSeed = maphash.MakeSeed()
 
 // updateSnapshot lets the next round of writes update the snapshot of an
 // account. The shard's mu must be held.
@@ -148,7 +150,7 @@ func (e *Engine) mayKeep(en *entry) bool {
 // must be held.
 func (en *entry) snapshot() (state []byte, sum uint32) {
 	state, _ = en.AppendBinary(nil) // AppendBinary always returns a nil error
-	return state, uint32(maphash.Bytes(snapshotSeed, state))
+	return state, uint32(maphash.Bytes(hashSeed, state))
 }
 
 // isSnapshotCurrent reports whether the Keeper has a snapshot of the account
@@ -306,8 +308,7 @@ type restoreProgress struct {
 
 	// readsAllowed is set when the Engine may read registrations from the
 	// Store. See restoreAll.
-	readsAllowed     atomic.Bool
-	readsAllowedChan chan struct{} // closed when readsAllowed is set
+	readsAllowed line.Signal
 
 	restored atomic.Int64 // accounts that were restored
 	failed   atomic.Int64 // accounts that could not be restored
@@ -318,7 +319,6 @@ type restoreProgress struct {
 // planRestore is called by New. It leaves the start to the first use of the
 // Engine, or to a timer.
 func (e *Engine) planRestore() {
-	e.restoring.readsAllowedChan = make(chan struct{})
 	if e.keeper == nil {
 		e.restoring.allowReads()
 		return
@@ -342,11 +342,7 @@ func (e *Engine) startRestore() {
 }
 
 // allowReads sets readsAllowed.
-func (p *restoreProgress) allowReads() {
-	if !p.readsAllowed.Swap(true) {
-		close(p.readsAllowedChan)
-	}
-}
+func (p *restoreProgress) allowReads() { p.readsAllowed.Set(true) }
 
 // restoreAll restores the accounts from the snapshots in the Keeper. After an
 // error, it tries again until the Engine is closed. The caller must have called

@@ -238,7 +238,7 @@ func (c *storeCall) make() {
 		}
 	}()
 	if c.hook == &c.e.hooks.list { // this wait must not count towards the time limit
-		<-c.e.restoring.readsAllowedChan
+		<-c.e.restoring.readsAllowed.C()
 	}
 	err := c.ctx.Err()
 	if err == nil {
@@ -592,15 +592,15 @@ func (e *Engine) RefreshAll(ctx context.Context) error {
 		accounts = append(accounts, en.name)
 	}
 	errs := make([]error, len(accounts))
-	var next atomic.Int64
+	slots := make(chan struct{}, refreshWorkers)
 	var all sync.WaitGroup
-	for range min(refreshWorkers, len(accounts)) {
+	for i, account := range accounts {
+		slots <- struct{}{}
 		all.Go(func() {
-			for i := int(next.Add(1)) - 1; i < len(accounts); i = int(next.Add(1)) - 1 {
-				if err := e.Refresh(ctx, accounts[i]); err != nil {
-					errs[i] = fmt.Errorf("%s: %w", accounts[i], err)
-				}
+			if err := e.Refresh(ctx, account); err != nil {
+				errs[i] = fmt.Errorf("%s: %w", account, err)
 			}
+			<-slots
 		})
 	}
 	all.Wait()
@@ -806,8 +806,7 @@ func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	_ = p.await(ctx, en.shard, limit, 0)
 	if p.answered {
 		e.waitForReports(context.WithoutCancel(ctx), d.Account)
-	}
-	if !p.answered && p.err == nil {
+	} else if p.err == nil {
 		d.Reason = ReasonDeferred
 	}
 	return p.err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -35,23 +36,17 @@ type MisuseStatus struct {
 // misuses counts the mistakes of the host.
 type misuses struct {
 	mu     sync.Mutex // guards byKind
-	byKind map[string]*MisuseStatus
+	byKind map[string]MisuseStatus
 }
 
 // add counts a mistake. text says what to do about it.
 func (ms *misuses) add(kind, text string) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	m := ms.byKind[kind]
-	if m == nil {
-		m = &MisuseStatus{Kind: kind}
-		if ms.byKind == nil {
-			ms.byKind = make(map[string]*MisuseStatus)
-		}
-		ms.byKind[kind] = m
+	if ms.byKind == nil {
+		ms.byKind = make(map[string]MisuseStatus)
 	}
-	m.Times++
-	m.Last = text
+	ms.byKind[kind] = MisuseStatus{Kind: kind, Times: ms.byKind[kind].Times + 1, Last: text}
 }
 
 // Misuses returns the mistakes that the embedding server has made so far in
@@ -61,10 +56,7 @@ func (ms *misuses) add(kind, text string) {
 func (e *Engine) Misuses() []MisuseStatus {
 	e.misuses.mu.Lock()
 	defer e.misuses.mu.Unlock()
-	var list []MisuseStatus
-	for _, m := range e.misuses.byKind {
-		list = append(list, *m)
-	}
+	list := slices.Collect(maps.Values(e.misuses.byKind))
 	slices.SortFunc(list, func(a, b MisuseStatus) int { return cmp.Compare(a.Kind, b.Kind) })
 	return list
 }
@@ -99,7 +91,6 @@ func ofAccount(account, text string) string {
 // Config.Strict). For this, it remembers earlier events.
 type strictChecker struct {
 	policy   *Policy
-	seed     maphash.Seed              // for hashes of texts
 	mu       sync.Mutex                // guards the fields below
 	accounts map[string]*strictAccount // by JID in prepared form
 	// slow contains the time at which a hook was last found to be slow for an
@@ -181,7 +172,6 @@ const tooManyUnanswered = 3
 func newStrict(p *Policy) *strictChecker {
 	return &strictChecker{
 		policy:   p,
-		seed:     maphash.MakeSeed(),
 		accounts: make(map[string]*strictAccount),
 		slow:     make(map[slowHook]time.Time),
 	}
@@ -206,14 +196,6 @@ func (s *strictChecker) account(jid, name string) *strictAccount {
 	return a
 }
 
-// hasChecked reports whether s has checked an event of an account. The account
-// must be in prepared form.
-func (s *strictChecker) hasChecked(account string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.accounts[account] != nil
-}
-
 // checkStrictly checks an event that was handled for mistakes of the host. If
 // Config.Strict is set, it returns the mistakes as an error. The argument began
 // is the time at which Handle was called.
@@ -232,8 +214,8 @@ func (e *Engine) checkStrictly(ev Event, d *Decision, began time.Time) error {
 					"or release the lock before the call", e.cfg.HookTimeout, names)
 		}
 	}
-	for kind, text := range wrong {
-		text = ofAccount(d.Account, text)
+	for _, kind := range slices.Sorted(maps.Keys(wrong)) {
+		text := ofAccount(d.Account, wrong[kind])
 		e.misuses.add(kind, text)
 		errs = append(errs, fmt.Errorf("%w: %s: %s", ErrMisuse, ev.Name(), text))
 	}
@@ -244,7 +226,6 @@ func (e *Engine) checkStrictly(ev Event, d *Decision, began time.Time) error {
 	if !e.cfg.Strict { // a test uses package probe, which only counts the mistakes
 		return nil
 	}
-	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return errors.Join(errs...)
 }
 
@@ -557,7 +538,7 @@ func (c *eventCheck) checkIDStays(st *Stanza) {
 	if len(a.messageIDs) >= maxStrictTexts {
 		clear(a.messageIDs)
 	}
-	key := maphash.String(c.checker.seed, st.From+"\x00"+st.MessageID+"\x00"+st.Body)
+	key := maphash.String(hashSeed, st.From+"\x00"+st.MessageID+"\x00"+st.Body)
 	known := a.messageIDs[key]
 	if i := slices.IndexFunc(known, func(n usedID) bool { return n.id == st.ID }); i >= 0 {
 		if !slices.Contains(known[i].events, event) {
@@ -598,7 +579,7 @@ func (c *eventCheck) checkIDIsUnique(st *Stanza) {
 	if len(texts) >= maxStrictTexts {
 		clear(texts)
 	}
-	sum := maphash.String(c.checker.seed, st.Body)
+	sum := maphash.String(hashSeed, st.Body)
 	if old, known := texts[st.ID]; known && old != sum {
 		c.report("stanza-id", "the ID %q has been used for a stanza with another text; "+
 			"give each stanza its own ID; otherwise the second stanza notifies nobody",

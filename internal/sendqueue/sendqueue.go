@@ -17,6 +17,8 @@ package sendqueue
 import (
 	"slices"
 	"time"
+
+	"github.com/xmpp-push/push/internal/deadline"
 )
 
 // A Lane contains one kind of notification. Lower lanes go first.
@@ -179,10 +181,7 @@ func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
 		}
 	}
 	p, extraAt := q.takeExtra(now)
-	if retryAt.IsZero() || !extraAt.IsZero() && extraAt.Before(retryAt) {
-		retryAt = extraAt
-	}
-	return p, retryAt
+	return p, deadline.Earlier(retryAt, extraAt)
 }
 
 // first returns the publish that gets the next slot of a lane, or nil.
