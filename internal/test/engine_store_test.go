@@ -113,6 +113,7 @@ func TestStoreListSlow(t *testing.T) {
 		handle(t, e, Offline{Account: "romeo@example.com", Stanza: message("m1")})
 		at(0)
 		wg.Wait()
+		synctest.Wait() // a later answer to Juliet's write would show that the Store works
 
 		// This takes longer than Config.HookTimeout.
 		wg.Go(func() {
