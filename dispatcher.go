@@ -264,11 +264,6 @@ func (d *Dispatcher) sweep() {
 	}
 }
 
-// keepFor keeps sweep from removing the queue until the given time has passed.
-func (q *serviceQueue) keepFor(d time.Duration, now time.Time) {
-	q.keepUntil = max(q.keepUntil, toInstant(now.Add(d)))
-}
-
 // startAttempts starts an attempt for each notification that gets a slot now.
 // d.mu must be held.
 func (d *Dispatcher) startAttempts(q *serviceQueue) {
@@ -515,12 +510,13 @@ func (d *Dispatcher) freeSlot(a *attempt, reply Reply, result sendqueue.Result) 
 	if q.End(a.Publish, result, now) {
 		q.service.End(a.Account, reply, now)
 	}
-	q.keepFor(removeQueueAfter, now)
+	keep := removeQueueAfter
 	if result == sendqueue.Answered && reply.OK() {
 		q.accepted = max(q.accepted, toInstant(a.began))
 	} else if reply.Type == "wait" {
-		q.keepFor(deviceProblemAfter, now) // noteFailure needs q.accepted
+		keep = deviceProblemAfter // noteFailure needs q.accepted
 	}
+	q.keepUntil = max(q.keepUntil, toInstant(now.Add(keep)))
 }
 
 // abandon is called if the Publisher still hangs when the notification expires.

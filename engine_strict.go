@@ -214,8 +214,8 @@ func (e *Engine) checkStrictly(ev Event, d *Decision, began time.Time) error {
 					"or release the lock before the call", e.cfg.HookTimeout, names)
 		}
 	}
-	for _, kind := range slices.Sorted(maps.Keys(wrong)) {
-		text := ofAccount(d.Account, wrong[kind])
+	for kind, text := range wrong {
+		text = ofAccount(d.Account, text)
 		e.misuses.add(kind, text)
 		errs = append(errs, fmt.Errorf("%w: %s: %s", ErrMisuse, ev.Name(), text))
 	}
@@ -226,6 +226,7 @@ func (e *Engine) checkStrictly(ev Event, d *Decision, began time.Time) error {
 	if !e.cfg.Strict { // a test uses package probe, which only counts the mistakes
 		return nil
 	}
+	slices.SortFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 	return errors.Join(errs...)
 }
 
