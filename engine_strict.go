@@ -56,9 +56,9 @@ func (ms *misuses) add(kind, text string) {
 func (e *Engine) Misuses() []MisuseStatus {
 	e.misuses.mu.Lock()
 	defer e.misuses.mu.Unlock()
-	list := slices.Collect(maps.Values(e.misuses.byKind))
-	slices.SortFunc(list, func(a, b MisuseStatus) int { return cmp.Compare(a.Kind, b.Kind) })
-	return list
+	return slices.SortedFunc(maps.Values(e.misuses.byKind), func(a, b MisuseStatus) int {
+		return cmp.Compare(a.Kind, b.Kind)
+	})
 }
 
 // reportMissingEvent is called when the Engine has raised ev in place of the
