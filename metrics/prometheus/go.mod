@@ -6,7 +6,7 @@ require (
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/client_model v0.6.3
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261227094616-81e4c31d2a8e
+	github.com/xmpp-push/push v0.0.0-20261228035919-09c87c0c3d0f
 )
 
 require (
