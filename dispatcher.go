@@ -359,6 +359,7 @@ func (d *Dispatcher) retryNow() {
 
 // run makes an attempt.
 func (d *Dispatcher) run(a *attempt) {
+	hostcall.GrowStack()
 	reply := Reply{Missing: true}
 	result := sendqueue.Unsent
 	defer func() { d.finish(a, reply, result) }() // also if the Publisher ends the goroutine

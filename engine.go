@@ -181,7 +181,9 @@ func newEngine(cfg Config) *Engine {
 		*l = line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls, Timers: &e.timers}
 	}
 	for i := range e.shards {
-		e.shards[i].lastNumber = uint64(i)
+		s := &e.shards[i]
+		s.lastNumber = uint64(i)
+		s.tick = func() { e.tick(s) }
 	}
 	// The Engine's own Store is no Keeper, because it is lost with the Engine.
 	e.keeper, _ = findAbility[Keeper](cfg.Store)
@@ -622,6 +624,7 @@ type shard struct {
 	// queue contains the accounts for which the method tick must do something
 	// later, ordered by time.
 	queue      deadline.Queue[*entry]
+	tick       func()      // calls Engine.tick for this shard
 	timer      *time.Timer // calls tick
 	timerAt    time.Time   // when timer fires, or zero
 	lastNumber uint64      // the result of the last call of nextNumber
@@ -744,7 +747,7 @@ func (s *shard) armTimer(e *Engine, now time.Time) {
 		return
 	}
 	s.timerAt = next
-	setTimer(&s.timer, next.Sub(now), func() { e.tick(s) })
+	setTimer(&s.timer, next.Sub(now), s.tick)
 }
 
 // This part processes the accounts whose time has come.

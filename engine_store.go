@@ -197,6 +197,7 @@ func (e *Engine) queueStoreCall(en *entry, call func() *storeCall) {
 // runStoreQueue makes the calls in an account's queue, and returns when there
 // are no more.
 func (e *Engine) runStoreQueue(en *entry) {
+	hostcall.GrowStack()
 	for c := e.nextStoreCall(en); c != nil; c = e.nextStoreCall(en) {
 		c.make()
 	}

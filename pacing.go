@@ -663,7 +663,16 @@ func (p *pacer) batchFrom(s *session) *batch {
 		*b = batch{session: s, stanzas: b.stanzas[:0]}
 		return b
 	}
-	p.waiting = append(p.waiting, batch{session: s})
+	if p.waiting == nil { // most notifications are for one stanza, and need one allocation
+		first := new(struct {
+			batches [1]batch
+			stanzas [1]pendingStanza
+		})
+		first.batches[0] = batch{session: s, stanzas: first.stanzas[:0]}
+		p.waiting = first.batches[:]
+	} else {
+		p.waiting = append(p.waiting, batch{session: s})
+	}
 	return &p.waiting[len(p.waiting)-1]
 }
 

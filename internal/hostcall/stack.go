@@ -5,8 +5,14 @@ package hostcall
 // while it is deep, which costs more than the decision.
 func GrowStack() { useStack(0) }
 
+// useStack has a large frame. It does not take the time to clear the frame if i
+// is zero.
+//
 //go:noinline
 func useStack(i int) byte {
+	if i == 0 {
+		return 0
+	}
 	var frame [10 << 10]byte
 	return frame[i]
 }
