@@ -425,7 +425,7 @@ func (e *Engine) removeRest(en *entry, rm *removal, removed []Key) {
 	}
 	d := &rm.decision
 	for _, k := range removed {
-		isReported := func(c Change) bool { return c.Key == k && c.Kind == ChangeRemoved }
+		isReported := func(c Change) bool { return c.Key == k }
 		if k.Service != "" && en.find(k) == nil && !slices.ContainsFunc(d.Changes, isReported) {
 			en.put(Registration{Account: en.name, Key: k})
 		}
@@ -566,13 +566,14 @@ const maxUnwritten = 1 << 14
 // queueUpdate adds a change to the health updates of an account, and calls
 // startWrite. The shard's mu must be held.
 func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
-	l := en.getStoreQueue()
 	hasKey := func(up *healthUpdate) bool { return up.key == k }
+	isNew := en.storeQueue == nil || !slices.ContainsFunc(en.storeQueue.unwritten, hasKey)
 	isSuccess := !u.Succeeded.IsZero()
-	if !slices.ContainsFunc(l.unwritten, hasKey) {
-		if isSuccess && e.unwrittenCount.Load() >= maxUnwritten {
-			return
-		}
+	if isNew && isSuccess && e.unwrittenCount.Load() >= maxUnwritten {
+		return // without a storeQueue, so that cancelNeedlessWrite works
+	}
+	l := en.getStoreQueue()
+	if isNew {
 		e.unwrittenCount.Add(1)
 	} else if isSuccess {
 		l.unwritten = slices.DeleteFunc(l.unwritten, hasKey)
