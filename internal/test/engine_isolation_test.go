@@ -259,3 +259,31 @@ func TestReadyAttemptsBlockNobody(t *testing.T) {
 		closeAtOnce(t, e)
 	})
 }
+
+// Other accounts keep a hook busy for a minute. A call goes first, also if it
+// has waited for the Store, and also at the hooks before its publish.
+func TestCallOvertakesAtHooks(t *testing.T) {
+	for _, busy := range []string{"Chat", "Unread"} {
+		synctest.Test(t, func(t *testing.T) {
+			var svc double.Publisher
+			hooks := &double.Hooks{Before: func(_ context.Context, hook, account string) error {
+				if hook == busy && account != juliet {
+					time.Sleep(4 * time.Second)
+				}
+				return nil
+			}}
+			store := double.NewStore(nil)
+			e := newEngine(t, Config{Publisher: &svc, Store: store, Chats: hooks, Unread: hooks})
+			for _, account := range users(500) {
+				go raise(t, e, message("m1"), account)
+			}
+			pass(time.Second)
+			keep(t, store, juliet, phone)
+			go handle(t, e, Offline{Account: juliet, Stanza: incoming("m1")})
+			pass(100 * time.Millisecond)
+			assert.Equal(t, []string{juliet}, accounts(svc.Take()), busy)
+			pass(time.Hour)
+			closeAtOnce(t, e)
+		})
+	}
+}

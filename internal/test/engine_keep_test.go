@@ -299,3 +299,28 @@ func afterKeep(memory *MemoryStore, f func(state []byte) error) Store {
 	}
 	return store.Full()
 }
+
+// A needless snapshot also stops waiting if the success of its notification is
+// not recorded, because too many others wait for the Store.
+func TestKeepWithoutRecordedSuccess(t *testing.T) {
+	testenv.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		const recorded = 1 << 14
+		release := make(chan struct{})
+		store := double.NewStore(double.Hanging(release, "Update")).Full()
+		var svc double.Publisher
+		e := newEngine(t, Config{Publisher: &svc, Store: store})
+		all := users(recorded + 10)
+		raise(t, e, message("m1"), all[:recorded]...)
+		pass(time.Second)
+		waiting := parts(e)["background"]
+		svc.SetReply(acceptAfter(3 * time.Second))
+		raise(t, e, message("m1"), all[recorded:]...)
+		pass(2500 * time.Millisecond)
+		require.Equal(t, waiting+10, parts(e)["background"])
+		pass(time.Second)
+		assert.Equal(t, waiting, parts(e)["background"])
+		close(release)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
