@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261228035919-09c87c0c3d0f
+require github.com/xmpp-push/push v0.0.0-20261228065804-db232b62716f
 
 require (
 	golang.org/x/crypto v0.58.0 // indirect
