@@ -66,7 +66,8 @@ type Config struct {
 	// SyncEvery is the pause between two writes of acknowledged data to disk if
 	// Sync is not set. A power failure of all servers can lose the data of that
 	// time and of the writes around it. In a cluster, the default is 1 second.
-	// The minimum is 1 millisecond. The end of the process never loses data.
+	// A pause of less than 100 milliseconds counts as Sync. The end of the
+	// process never loses data.
 	SyncEvery time.Duration
 	// MaxBytes limits the size of the data. If zero, the limit depends on the
 	// free space on the disk.
@@ -116,8 +117,11 @@ func Start(cfg Config) (*Server, error) {
 
 // start is Start with cfg.Dir set.
 func start(cfg Config) (*Server, error) {
-	if cfg.SyncEvery > 0 {
-		cfg.SyncEvery = max(cfg.SyncEvery, time.Millisecond)
+	// NATS starts the timer for this pause without its lock, so a timer that
+	// fires at once causes a data race (setSyncTimer in server/filestore.go).
+	if cfg.SyncEvery > 0 && cfg.SyncEvery < 100*time.Millisecond {
+		cfg.Sync = true
+		cfg.SyncEvery = 0
 	}
 	cfg.MaxBytes = min(cfg.MaxBytes, 1<<50) // more than any disk; multiples of it do not overflow
 	o, err := cfg.options()
