@@ -477,7 +477,6 @@ func (e *Engine) readCache(s *shard, account string) (c cacheResult) {
 	}
 	defer func() {
 		if r := recover(); r != nil {
-			c.ok = false
 			_ = e.hooks.list.Panicked(r)
 		}
 	}()

@@ -347,7 +347,6 @@ func (e *Engine) dropDeferred(en *entry) (undecided []Event) {
 	}
 	for _, p := range l.deferred {
 		if p.decision != nil {
-			p.decision = nil
 			p.err = ErrClosed
 		} else {
 			undecided = append(undecided, p.ev)

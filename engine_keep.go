@@ -488,7 +488,7 @@ func (e *Engine) claim() error {
 	}
 	keeperClaims.Lock()
 	defer keeperClaims.Unlock()
-	if o := keeperClaims.of[k].Value(); o != nil && !o.closed.Load() {
+	if keeperClaims.of[k].Value() != nil {
 		return errClaimed
 	}
 	own := weak.Make(e)

@@ -108,7 +108,7 @@ func (st *storeStats) fail(method string, began time.Time) {
 func (st *storeStats) record(method string, began time.Time, err error) {
 	switch {
 	case errors.Is(err, context.Canceled): // the caller no longer needed the call
-	case err == nil || errors.Is(err, ErrNotRegistered):
+	case err == nil:
 		st.awaitedSince.Store(0)
 		st.failingSince.Store(0)
 		st.failures.Store(0)
