@@ -75,9 +75,7 @@ func readBack[T interface {
 // TestVetoIsNoDelay checks that Verdict.Waits ignores the text of a veto.
 func TestVetoIsNoDelay(t *testing.T) {
 	var d Decision
-	NewAccount(juliet, nil, registered("n1")).Handle(Offline{
-		Account: juliet, Stanza: message("m1"),
-	}, Facts{
+	NewAccount(juliet, nil, registered("n1")).Handle(offline("m1"), Facts{
 		Now: newYear, Veto: func(*Registration, Stanza) string { return "waits, for a moderator" },
 	}, &d)
 	require.Equal(t, ReasonVeto, d.Verdicts[0].Reason)

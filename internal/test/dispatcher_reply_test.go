@@ -45,7 +45,7 @@ func TestOutcomeTooBig(t *testing.T) {
 			assert.Empty(t, got[1].Body)
 			assert.Empty(t, got[1].Sender)
 			assert.Equal(t, 1, health(t, memory).Errors)
-			handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+			handle(t, e, offline("m2"))
 			require.NoError(t, e.Close(t.Context()))
 			got = svc.Published()
 			require.Len(t, got, 4)
@@ -82,11 +82,11 @@ func TestReenableDuringPublish(t *testing.T) {
 				e := newEngine(t, Config{Publisher: &svc, Store: memory})
 				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
 					Session: phoneSession, Key: phone,
-				}, Offline{Account: juliet, Stanza: message("m1")})
+				}, offline("m1"))
 				synctest.Wait()
 				handle(t, e, gone)
 				handle(t, e, PushEnable{Session: phoneSession, Key: phone})
-				d := handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+				d := handle(t, e, offline("m2"))
 				assert.True(t, d.Notifies())
 				pass(15 * time.Second)
 				assert.True(t, health(t, memory).Disabled.IsZero(),
@@ -117,7 +117,7 @@ func TestBackoff(t *testing.T) {
 		})})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("n1")}, PushEnable{
 			Session: SessionID{Account: juliet}, Key: node("n2"),
-		}, Offline{Account: juliet, Stanza: message("m1")})
+		}, offline("m1"))
 		pass(time.Hour)
 		steps := []time.Duration{
 			4 * time.Second, 8 * time.Second, 16 * time.Second, 32 * time.Second, time.Minute,
@@ -290,14 +290,14 @@ func TestRetryDisabledRefused(t *testing.T) {
 		pass(25 * time.Hour)
 		policy := Policy{RetryDisabled: 24 * time.Hour}
 		e := newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		require.NoError(t, e.Close(t.Context()))
 		require.Len(t, svc.Published(), 1)
 		assert.Equal(t, "bad-request", health(t, memory).Cause)
 		assert.Zero(t, time.Since(health(t, memory).Disabled))
 
 		e = newEngine(t, Config{Publisher: &svc, Store: memory, Policy: policy})
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		d := handle(t, e, offline("m2"))
 		assert.Equal(t, ReasonDisabled, d.Verdicts[0].Reason)
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -319,7 +319,7 @@ func TestErrorsAfterSilence(t *testing.T) {
 		defer func() { _ = e.Close(t.Context()) }()
 		handle(t, e, Ping{Account: juliet})
 		time.Sleep(72 * time.Hour)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m")})
+		handle(t, e, offline("m"))
 		time.Sleep(30 * time.Minute)
 		rs, err := store.List(t.Context(), juliet)
 		require.NoError(t, err)
@@ -366,7 +366,7 @@ func TestErrorTextReachesOperator(t *testing.T) {
 		defer e.Close(t.Context())
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone,
 			Options: []Field{{Var: "secret", Values: []string{"tiger-lily"}}}},
-			Offline{Account: juliet, Stanza: message("m1")})
+			offline("m1"))
 		synctest.Wait()
 		want := Reply{Type: "wait", Condition: "bad-request",
 			Detail: "Unknown field 'secret' ([…]) for '[…]' of […]"}
@@ -445,7 +445,7 @@ func TestDeviceProblem(t *testing.T) {
 				defer e.Close(t.Context())
 				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 					PushEnable{Session: SessionID{Account: romeo}, Key: phone},
-					Offline{Account: juliet, Stanza: message("m1")})
+					offline("m1"))
 				time.Sleep(c.others)
 				handle(t, e, Offline{Account: romeo, Stanza: message("m2")})
 				time.Sleep(119*time.Minute - c.others)
@@ -538,7 +538,7 @@ func TestPublisherReturnsLate(t *testing.T) {
 				handle(t, e, Offline{Account: juliet, Stanza: c.stanza})
 				pass(40 * time.Second)
 				require.Equal(t, 1, e.Services()[0].Hanging)
-				d := handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+				d := handle(t, e, offline("m2"))
 				require.True(t, d.Notifies())
 				pass(5 * time.Second)
 				mu.Lock()
@@ -553,7 +553,7 @@ func TestPublisherReturnsLate(t *testing.T) {
 				n := len(publishes)
 				mu.Unlock()
 				if d := handle(t, e,
-					Offline{Account: juliet, Stanza: message("m3")}); d.Notifies() {
+					offline("m3")); d.Notifies() {
 					pass(time.Minute)
 					mu.Lock()
 					defer mu.Unlock()
@@ -612,7 +612,7 @@ func TestRemoveDuringPublish(t *testing.T) {
 				})
 				s := SessionID{Account: juliet}
 				handle(t, e, PushEnable{Session: s, Key: phone},
-					Offline{Account: juliet, Stanza: message("m1")})
+					offline("m1"))
 				synctest.Wait()
 				handle(t, e, PushDisable{Session: s, Key: phone})
 				pass(max(time.Minute, 2*c.after))
@@ -637,7 +637,7 @@ func TestCloseReportsRemovedRegistration(t *testing.T) {
 		})
 		s := SessionID{Account: juliet}
 		handle(t, e, PushEnable{Session: s, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")})
+			offline("m1"))
 		synctest.Wait()
 		handle(t, e, PushDisable{Session: s, Key: phone})
 		var unsent *UnsentError

@@ -132,7 +132,7 @@ func TestDisableDuringHook(t *testing.T) {
 					}
 					return 1, nil
 				})})
-				d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+				d := handle(t, e, offline("m1"))
 				require.True(t, d.Notifies())
 				pass(15 * time.Millisecond)
 				disable(c.at)
@@ -350,7 +350,7 @@ func TestHangingPublishLimit(t *testing.T) {
 		assert.Equal(t, hanging, e.Services()[0].Hanging)
 		handle(t, e, PushEnable{
 			Session: SessionID{Account: juliet}, Key: Key{Service: "other.example.net"},
-		}, Offline{Account: juliet, Stanza: message("m1")})
+		}, offline("m1"))
 		synctest.Wait()
 		assert.Len(t, svc.Published(), hanging+1, "a notification for another service was not sent")
 		close(free)
@@ -490,7 +490,7 @@ func TestCallPreemptsPublish(t *testing.T) {
 				e := newEngine(t, c.cfg)
 				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 				svc.reset()
-				go handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+				go handle(t, e, offline("m1"))
 				time.Sleep(c.call)
 				synctest.Wait()
 				go handle(t, e, Offline{Account: juliet, Stanza: incoming("c1")})
@@ -514,9 +514,9 @@ func TestMessagePreemptsSilentWakeUp(t *testing.T) {
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 			Ping{Account: juliet})
 		time.Sleep(300 * time.Millisecond)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		time.Sleep(3 * time.Second)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")}, Ping{Account: juliet})
+		handle(t, e, offline("m2"), Ping{Account: juliet})
 		time.Sleep(20 * time.Second)
 		assert.Equal(t, []string{"0s j plain 0", "1s j important 1"}, svc.log())
 		svc.answers()
@@ -714,7 +714,7 @@ func TestHangingPublishesOfAccount(t *testing.T) {
 		for i := range 17 {
 			id := fmt.Sprint(i)
 			handle(t, e, PushEnable{Session: s, Key: node(id)},
-				Offline{Account: juliet, Stanza: message(id)})
+				offline(id))
 			pass(time.Hour)
 			handle(t, e, PushDisable{Session: s, Key: node(id)})
 		}
@@ -722,4 +722,35 @@ func TestHangingPublishesOfAccount(t *testing.T) {
 		assert.ErrorIs(t, last.Failure, ErrUnsendable)
 		require.NoError(t, e.Close(t.Context()))
 	})
+}
+
+// The Publisher hangs, and has the only slot. The next notification gets that
+// slot when the time for the reply is over.
+func TestHangingPublishFreesSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: acceptAfter(time.Hour)}
+		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{ServiceInFlight: 1}})
+		raise(t, e, message("m1"), juliet, nurse)
+		pass(31 * time.Second)
+		assert.Equal(t, []string{juliet, nurse}, accounts(svc.Take()))
+		pass(2 * time.Hour)
+		closeAtOnce(t, e)
+	})
+}
+
+// Publishes that end without the fault of the push service do not make it count
+// as broken.
+func TestUnsentPublishesBreakNoService(t *testing.T) {
+	unsendable := func(context.Context, *Notification) error { return ErrUnsendable }
+	for _, publish := range []PublisherFunc{silent, unsendable} {
+		synctest.Test(t, func(t *testing.T) {
+			e := newEngine(t, Config{Publisher: publish, Policy: Policy{BreakAfter: 1}})
+			raise(t, e, message("m1"), juliet, nurse)
+			pass(2 * time.Second)
+			raise(t, e, incoming("c1"), juliet, nurse) // cancels the silent publishes
+			pass(2 * time.Second)
+			assert.False(t, e.Services()[0].Broken)
+			_ = closeWithin(t, e, 0)
+		})
+	}
 }

@@ -416,3 +416,28 @@ func replayed(t *testing.T, recording []byte) string {
 	}
 	return string(all)
 }
+
+// The tests for leaks are only as good as package probe. So it has to see each
+// part of a busy Engine.
+func TestProbeSeesAllParts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hooks := &double.Hooks{Before: double.Slow(time.Hour, "Observer")}
+		store := double.NewStore(double.Failing(on(), "List", "Update")).Full()
+		svc := new(double.Publisher)
+		e := newEngine(t,
+			Config{Publisher: svc, Store: store, Chats: hooks, Observer: hooks.Observer(false)})
+		sleeping(t, e, juliet)
+		svc.SetReply(silent)
+		handle(t, e, offline("m2"), Ping{Account: nurse})
+		pass(5 * time.Second)
+		for _, part := range []string{
+			"accounts", "callback queues", "chats", "deferred", "hanging", "parts", "registrations",
+			"remembered", "scheduled", "services", "sessions", "snapshots", "store queues",
+			"unwritten", "waiting for services",
+		} {
+			assert.Contains(t, parts(e), part)
+		}
+		_ = closeWithin(t, e, 0)
+		pass(2 * time.Hour)
+	})
+}

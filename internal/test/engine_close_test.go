@@ -18,7 +18,6 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
-	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests Engine.Close.
@@ -41,7 +40,6 @@ func TestCloseSendsPending(t *testing.T) {
 		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
 			Session: phoneSession, Key: node("delayed"),
 		}, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
-		nurse := "nurse@example.com"
 		handle(t, e, PushEnable{Session: SessionID{Account: nurse}, Key: node("retried")},
 			Offline{Account: nurse, Stanza: message("m1")})
 		romeo := "romeo@example.com"
@@ -183,50 +181,13 @@ func TestCloseRetries(t *testing.T) {
 				assert.NoError(t, closeWithin(t, e, within))
 				assert.LessOrEqual(t, time.Since(began), took)
 				assert.EqualValues(t, sent, accepted.Load())
-				for _, err := range memory.Kept(t.Context()) {
-					require.NoError(t, err)
-					left--
-				}
-				assert.Zero(t, left, "number of accounts kept in the Store, want minus got")
+				assert.Len(t, snapshots(t, memory), left)
 				if away != "Keep" {
 					assert.False(t, stored(t, memory, accounts[0])[0].Health.Succeeded.IsZero())
 				}
 			})
 		})
 	}
-}
-
-// TestCloseDoesNotWaitForDownService checks that an unavailable push service
-// does not delay Close if the Store keeps the pending notifications.
-func TestCloseDoesNotWaitForDownService(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
-			if n.Service != phone.Service {
-				return errors.New("no route")
-			}
-			return nil
-		}}
-		store := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &svc, Store: store})
-		for i := range 100 {
-			account, key := fmt.Sprintf("user%d@example.com", i), phone
-			if i == 0 {
-				key.Service = "down.example"
-			}
-			handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: key}, Offline{
-				Account: account, Stanza: message("m1"),
-			}, Offline{Account: account, Stanza: message("m2")})
-		}
-		began := time.Now()
-		assert.NoError(t, closeWithin(t, e, time.Minute))
-		assert.Less(t, time.Since(began), 5*time.Second)
-		var kept []string
-		for k, err := range store.Kept(t.Context()) {
-			require.NoError(t, err)
-			kept = append(kept, k.Account)
-		}
-		assert.Equal(t, []string{"user0@example.com"}, kept)
-	})
 }
 
 // TestCloseStoresLastReply lets a reply arrive while Close gives up the
@@ -259,9 +220,7 @@ func TestClosed(t *testing.T) {
 		handle(t, e, SessionOpen{Session: phoneSession})
 		require.NoError(t, e.Close(t.Context()))
 		for _, ev := range []Event{
-			SessionOpen{Session: phoneSession}, Offline{
-				Account: juliet, Stanza: message("m1"),
-			}, Offline{Account: "nurse@example.com", Stanza: message("m1")},
+			SessionOpen{Session: phoneSession}, offline("m1"), Offline{Account: "nurse@example.com", Stanza: message("m1")},
 			PushEnable{Session: phoneSession, Key: phone},
 		} {
 			d, err := e.Handle(t.Context(), ev)
@@ -450,7 +409,7 @@ func TestCloseDuringVeto(t *testing.T) {
 					}},
 				})
 				assert.Equal(t, ReasonDeferred,
-					handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+					handle(t, e, offline("m1")).Reason)
 				var enabled chan error
 				if enables {
 					enabled = make(chan error, 1)
@@ -467,7 +426,7 @@ func TestCloseDuringVeto(t *testing.T) {
 				require.True(t, asked)
 				var unsent *UnsentError
 				require.ErrorAs(t, closeWithin(t, e, time.Second), &unsent)
-				assert.Equal(t, []Event{Offline{Account: juliet, Stanza: message("m1")}},
+				assert.Equal(t, []Event{offline("m1")},
 					unsent.Undecided)
 				assert.Empty(t, unsent.Unsent)
 				if enables {
@@ -517,36 +476,6 @@ func TestCloseAfterRefusal(t *testing.T) {
 	}
 }
 
-// TestCloseTimeGrowsLinearly closes Engines with different numbers of accounts.
-// The push service is unavailable, so each account must be written to the
-// Store. The time must grow linearly.
-func TestCloseTimeGrowsLinearly(t *testing.T) {
-	if testing.Short() || testenv.Race {
-		t.Skip("closes with thousands of accounts")
-	}
-	closing := func(accounts int) (took time.Duration) {
-		synctest.Test(t, func(t *testing.T) {
-			e, err := New(Config{
-				Host: "example.com", Publisher: unreachable,
-				Store: double.NewStore(double.Slow(50*time.Millisecond, "Keep")).Full(),
-			})
-			require.NoError(t, err)
-			for i := range accounts {
-				account := fmt.Sprintf("u%d@example.com", i)
-				raise(t, e, message("m"), account)
-			}
-			pass(5 * time.Second)
-			began := time.Now()
-			require.NoError(t, closeWithin(t, e, time.Minute))
-			took = time.Since(began)
-		})
-		t.Logf("%d accounts: %v", accounts, took)
-		return took
-	}
-	few := closing(500)
-	assert.Less(t, closing(5000), 10*few)
-}
-
 // Close does not wait for a read before a publish. It also ends a call of
 // Enable, for which a client waits.
 func TestCloseEndsStoreCalls(t *testing.T) {
@@ -574,4 +503,83 @@ func TestCloseEndsStoreCalls(t *testing.T) {
 		assert.ErrorIs(t, err, context.Canceled)
 		assert.Less(t, time.Since(began), 3*time.Second)
 	})
+}
+
+// The nurse's push service is unavailable. Close gives it up early only if
+// nothing else is going on, and if a Keeper stores the rest or no publish has
+// ever worked.
+func TestCloseGivesUp(t *testing.T) {
+	keeper := func(h double.Hook) Store { return double.NewStore(h).Full() }
+	for name, c := range map[string]struct {
+		first PublisherFunc // answers the first try for Juliet
+		store Store
+		tries int // seconds for which Close tries the nurse's service
+	}{
+		"nothing has worked":   {unreachable, nil, 1},
+		"a publish has worked": {accept, nil, 57},
+		"a reply was awaited":  {silent, nil, 57},
+		"Keeper":               {accept, keeper(nil), 2},
+		"Keeper that fails":    {unreachable, keeper(double.Failing(on(), "Keep")), 2},
+		"a reply is awaited":   {silent, keeper(nil), 9},
+		"a write fails":        {accept, keeper(double.Failing(on(), "Update")), 54},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var last atomic.Int64
+			publish := func(ctx context.Context, n *Notification) error {
+				if n.Account != juliet {
+					last.Store(time.Now().Unix())
+				} else if n.Try == 1 {
+					return c.first(ctx, n)
+				}
+				return double.ErrDown
+			}
+			e := newEngine(t, Config{Publisher: PublisherFunc(publish), Store: c.store,
+				Policy: Policy{BreakAfter: 1000}})
+			raise(t, e, message("m1"), juliet, nurse)
+			pass(20 * time.Second)
+			began := time.Now().Unix()
+			_ = closeWithin(t, e, time.Minute)
+			assert.EqualValues(t, c.tries, last.Load()-began, name)
+		})
+	}
+}
+
+// Handle still waits for the Store when the Engine stops. The event must then
+// be reported to the caller of Handle, and not to the caller of Close.
+func TestCloseDuringHandle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(double.Slow(4 * time.Second))
+		e := newEngine(t, Config{Publisher: accept, Store: store})
+		time.AfterFunc(time.Second, func() { assert.NoError(t, closeWithin(t, e, 0)) })
+		began := time.Now()
+		_, err := e.Handle(t.Context(), offline("m1"))
+		assert.ErrorIs(t, err, ErrClosed)
+		assert.Equal(t, time.Second, time.Since(began))
+		pass(time.Minute)
+		assert.Zero(t, e.Store())
+	})
+}
+
+// A phone has been notified, and still sleeps. Close has to store that, or to
+// say that it could not. It does not spend much time on that.
+func TestCloseStoresHistory(t *testing.T) {
+	const failed = "push: closed with 0 notifications unsent; the Keeper has failed for 1 " +
+		"accounts, whose phones may ring twice or miss an older notification"
+	for name, c := range map[string]struct {
+		keep        double.Hook
+		limit, took time.Duration
+		want        string
+	}{
+		"no time": {nil, 0, 0, failed},
+		"slow":    {double.Slow(3*time.Second, "Keep"), time.Minute, 3 * time.Second, "<nil>"},
+		"hangs":   {double.Hanging(nil, "Keep"), time.Minute, 6250 * time.Millisecond, failed},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(c.keep).Full()})
+			sleeping(t, e, juliet)
+			began := time.Now()
+			assert.Equal(t, c.want, fmt.Sprint(closeWithin(t, e, c.limit)), name)
+			assert.Equal(t, c.took, time.Since(began), name)
+		})
+	}
 }

@@ -2,7 +2,7 @@ package test
 
 import (
 	"context"
-	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -118,7 +118,7 @@ func TestFailingStoreIsNotPolled(t *testing.T) {
 		assert.Len(t, svc.Take(), 2)
 		assert.Equal(t, 2, e.Store().Fails)
 		down.Store(false)
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
+		d := handle(t, e, offline("m3"))
 		assert.Len(t, d.Verdicts, 2)
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -127,6 +127,14 @@ func TestFailingStoreIsNotPolled(t *testing.T) {
 // The phone enables push through another process before the Store gets a removal.
 func TestLateRemovalSparesNewerRegistration(t *testing.T) {
 	failingRemove := func(down *atomic.Bool) double.Hook { return double.Failing(down, "Remove") }
+	slowList := func(down *atomic.Bool) double.Hook {
+		return func(context.Context, string, string) error {
+			if down.Load() {
+				time.Sleep(130 * time.Second)
+			}
+			return nil
+		}
+	}
 	disable := PushDisable{Session: SessionID{Account: juliet}, Key: Key{Service: phone.Service}}
 	for _, c := range []struct {
 		removal Event
@@ -134,7 +142,7 @@ func TestLateRemovalSparesNewerRegistration(t *testing.T) {
 	}{
 		{disable, failingRemove},
 		{AccountRemoved{Account: juliet}, failingRemove},
-		{disable, func(*atomic.Bool) double.Hook { return double.Slow(130*time.Second, "List") }},
+		{disable, slowList},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			down := on()
@@ -145,7 +153,7 @@ func TestLateRemovalSparesNewerRegistration(t *testing.T) {
 			other := newEngine(t, Config{Publisher: accept, Store: store})
 			enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
 			handle(t, other, enable, PushEnable{Session: enable.Session, Key: node("")})
-			_, _ = e.Handle(t.Context(), Ping{Account: juliet}) // starts a read
+			handle(t, e, SessionOpen{Session: phoneSession}, Ping{Account: juliet}) // starts a read
 			_, err := e.Handle(t.Context(), c.removal)
 			require.ErrorIs(t, err, ErrStore)
 			pass(time.Minute)
@@ -153,6 +161,7 @@ func TestLateRemovalSparesNewerRegistration(t *testing.T) {
 			handle(t, other, enable)
 			pass(time.Hour)
 			require.Len(t, stored(t, store, juliet), 1)
+			assert.Equal(t, phone, handle(t, e, offline("m1")).Verdicts[0].Key)
 			require.NoError(t, e.Close(t.Context()))
 			require.NoError(t, other.Close(t.Context()))
 		})
@@ -190,7 +199,7 @@ func TestCloseKeepsDespiteHangs(t *testing.T) {
 			hangs.Store(false)
 
 			e = newEngine(t, Config{Publisher: accept, Store: store})
-			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			d := handle(t, e, offline("m1"))
 			assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason, hanging)
 			pass(2 * time.Hour)
 			require.NoError(t, e.Close(t.Context()))
@@ -198,37 +207,48 @@ func TestCloseKeepsDespiteHangs(t *testing.T) {
 	}
 }
 
-// The account is in use before Kept works. Its snapshot must neither be ignored
-// nor replaced.
+// Accounts are in use before Kept works. Juliet's snapshot must neither be
+// ignored nor replaced, and that of the nurse has to be stored afterwards.
 func TestKeptFailsForLong(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		down := on()
-		store := &double.Store{Store: kept(t), Before: double.Failing(down, "Kept")}
-		e := newEngine(t, Config{Publisher: &svc, Store: store.Full(), Keep: KeepAll})
-		for i := range 2 {
-			handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(i))})
-			pass(time.Minute)
-		}
-		assert.Len(t, svc.Take(), 2)
-		down.Store(false)
-		pass(time.Minute)
-		assert.Len(t, svc.Take(), 1)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// Close must report a Keeper whose failure can cost a notification, or cause a
-// second one.
-func TestCloseReportsKeeper(t *testing.T) {
-	for method, publisher := range map[string]Publisher{"Keep": accept, "Kept": unreachable} {
+	for _, isRemoved := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			store := double.NewStore(double.Hanging(nil, method)).Full()
-			e := newEngine(t, Config{Publisher: publisher, Store: store, Keep: KeepAll})
+			var svc double.Publisher
+			down := on()
+			store := (&double.Store{Store: kept(t), Before: double.Failing(down, "Kept")}).Full()
+			log := &lines{}
+			e := newEngine(t, Config{Publisher: &svc, Store: store, Logger: slog.New(log),
+				Policy: Policy{RetryMin: time.Hour, RetryMax: time.Hour, Expire: 24 * time.Hour}})
 			sleeping(t, e, juliet)
-			assert.ErrorContains(t, e.Close(t.Context()), "the Keeper has failed for 1 ", method)
+			svc.SetReply(refusing("wait", "resource-constraint"))
+			raise(t, e, message("m1"), nurse)
+			if isRemoved {
+				handle(t, e, PushDisable{Session: phoneSession, Key: phone})
+			}
+			pass(time.Minute)
+			svc.Take()
+			svc.SetReply(nil)
+			down.Store(false)
+			pass(time.Minute)
+			assert.Equal(t, []string{nurse}, snapshots(t, store))
+			if sent := svc.Take(); isRemoved {
+				assert.Contains(t, log.got, "INFO notification dropped juliet node=phone "+
+					"class=important stanzas=1 reason="+ReasonRemoved.String())
+			} else if assert.Len(t, sent, 1) {
+				assert.Equal(t, 2, sent[0].Unread)
+			}
+			closeAtOnce(t, e)
 		})
 	}
+}
+
+// Close must report that it may have replaced a snapshot that it could not read.
+func TestCloseReportsKeeper(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(double.Hanging(nil, "Kept")).Full()
+		e := newEngine(t, Config{Publisher: unreachable, Store: store})
+		sleeping(t, e, juliet)
+		assert.ErrorContains(t, e.Close(t.Context()), "the Keeper has failed for 1 ")
+	})
 }
 
 // The service holds its replies to second messages back, so that many attempts
@@ -260,30 +280,71 @@ func TestReadyAttemptsBlockNobody(t *testing.T) {
 	})
 }
 
-// Other accounts keep a hook busy for a minute. A call goes first, also if it
-// has waited for the Store, and also at the hooks before its publish.
-func TestCallOvertakesAtHooks(t *testing.T) {
-	for _, busy := range []string{"Chat", "Unread"} {
-		synctest.Test(t, func(t *testing.T) {
-			var svc double.Publisher
-			hooks := &double.Hooks{Before: func(_ context.Context, hook, account string) error {
-				if hook == busy && account != juliet {
-					time.Sleep(4 * time.Second)
+// Other accounts keep the Store or a hook busy for a minute. A call goes first,
+// also if it has to wait behind a message of its own account.
+func TestCallOvertakes(t *testing.T) {
+	for _, busy := range []string{"List", "Chat", "Unread"} {
+		for _, earlier := range []Event{ChatChanged{Account: juliet}, offline("m1")} {
+			synctest.Test(t, func(t *testing.T) {
+				var svc double.Publisher
+				var calls atomic.Int32
+				slow := counting(&calls, busy, except(juliet, double.Slow(4*time.Second, busy)))
+				hooks := &double.Hooks{Before: slow}
+				store := double.NewStore(slow)
+				e := newEngine(t, Config{Publisher: &svc, Store: store, Chats: hooks, Unread: hooks})
+				keep(t, store, juliet, phone)
+				for _, account := range users(500) {
+					keep(t, store, account, phone)
+					go handle(t, e, Offline{Account: account, Stanza: message("m1")})
 				}
-				return nil
-			}}
-			store := double.NewStore(nil)
-			e := newEngine(t, Config{Publisher: &svc, Store: store, Chats: hooks, Unread: hooks})
-			for _, account := range users(500) {
-				go raise(t, e, message("m1"), account)
+				pass(time.Second)
+				go handle(t, e, earlier)
+				pass(time.Second)
+				assert.LessOrEqual(t, calls.Load(), int32(64))
+				go handle(t, e, Offline{Account: juliet, Stanza: incoming("c1")})
+				pass(100 * time.Millisecond)
+				assert.Contains(t, accounts(svc.Take()), juliet, "%s, %s", busy, earlier.Name())
+				pass(time.Hour)
+				closeAtOnce(t, e)
+			})
+		}
+	}
+}
+
+// The Store is slow to read old registrations again. That must not delay a
+// first read. The reads whose notifications have been sent are not made.
+func TestRereadsDelayNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reads atomic.Int32
+		slow := except(juliet, counting(&reads, "List", double.Slow(10*time.Second, "List")))
+		e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(slow)})
+		sleeping(t, e, users(200)...)
+		for _, account := range users(200) {
+			handle(t, e, Offline{Account: account, Stanza: message("m2")})
+		}
+		assert.Equal(t, ReasonNoRegistration, handle(t, e, offline("m1")).Reason)
+		pass(11 * time.Second)
+		assert.EqualValues(t, 64, reads.Load())
+		assert.Zero(t, parts(e)["store queues"])
+		closeAtOnce(t, e)
+	})
+}
+
+// An account gets messages all the time. It is read again every three minutes,
+// unless only the Engine has the Store.
+func TestHowOftenRegistrationsAreRead(t *testing.T) {
+	for store, want := range map[Store]int{nil: 1, NewMemoryStore(): 5} {
+		synctest.Test(t, func(t *testing.T) {
+			reads := 0
+			read := func(string, time.Time, []Registration) { reads++ }
+			e := newEngine(t, Config{Publisher: accept, Store: store, Observer: &Observer{Read: read}})
+			sleeping(t, e, juliet)
+			for range 60 {
+				pass(10 * time.Second)
+				handle(t, e, Ping{Account: juliet})
 			}
-			pass(time.Second)
-			keep(t, store, juliet, phone)
-			go handle(t, e, Offline{Account: juliet, Stanza: incoming("m1")})
-			pass(100 * time.Millisecond)
-			assert.Equal(t, []string{juliet}, accounts(svc.Take()), busy)
-			pass(time.Hour)
 			closeAtOnce(t, e)
+			assert.Equal(t, want, reads)
 		})
 	}
 }

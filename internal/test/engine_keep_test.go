@@ -49,7 +49,7 @@ func TestKeepModes(t *testing.T) {
 				})
 				raise(t, e, message("m1"), juliet)
 				pass(10400 * time.Millisecond)
-				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+				handle(t, e, offline("m2"))
 				pass(10 * time.Second)
 				down.Store(false)
 				call := incoming("m3")
@@ -140,9 +140,7 @@ func TestKeepRetries(t *testing.T) {
 			down.Store(false)
 			pass(24 * time.Hour)
 			assert.Len(t, svc.Published(), 2)
-			for k := range memory.Kept(t.Context()) {
-				t.Error("notifications still stored for", k.Account)
-			}
+			assert.Empty(t, snapshots(t, memory))
 			assert.Len(t, at, times, name)
 			if forgets {
 				assert.Equal(t, 30*time.Second, at[19]-at[18])
@@ -159,7 +157,6 @@ func TestKeepRetries(t *testing.T) {
 func TestKeptErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		memory := NewMemoryStore()
-		nurse := "nurse@example.com"
 		e := newEngine(t, Config{
 			Publisher: unreachable, Store: memory,
 		})
@@ -193,6 +190,7 @@ func TestKeptErrors(t *testing.T) {
 		got := svc.Published()
 		require.Len(t, got, 2)
 		assert.NotEqual(t, got[0].Account, got[1].Account)
+		assert.Equal(t, ResumeStatus{Keeps: true, Done: true, Resumed: 2, Lost: 1}, e.Resumed())
 		require.Len(t, log.got, 3)
 		assert.Equal(t, "WARN stored notifications cannot be read  error="+double.ErrDown.Error(),
 			log.got[0])
@@ -244,7 +242,7 @@ func TestKeepClearsStoreAway(t *testing.T) {
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		handle(t, e, Offline{Account: "nurse@example.com", Stanza: message("m1")})
 		require.True(t, e.Store().Away)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		pass(time.Millisecond)
 		assert.False(t, e.Store().Away)
 		down.Store(false)
@@ -254,35 +252,23 @@ func TestKeepClearsStoreAway(t *testing.T) {
 }
 
 // TestCloseKeepLimit closes an Engine with more sleeping phones than it can
-// store, and a slow Store.
+// store, and a slow Store. It leaves out the one that was active first.
 func TestCloseKeepLimit(t *testing.T) {
 	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("closes with thousands of accounts")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		var kept atomic.Int32
-		tells := afterKeep(NewMemoryStore(), func([]byte) error {
-			kept.Add(1)
-			time.Sleep(10 * time.Millisecond)
-			return nil
-		})
+		store := double.NewStore(double.Slow(10*time.Millisecond, "Keep")).Full()
 		log := &lines{level: slog.LevelWarn}
 		e := newEngine(t, Config{
-			Publisher: accept, Store: tells, Keep: KeepNone, Logger: slog.New(log),
+			Publisher: accept, Store: store, Keep: KeepNone, Logger: slog.New(log),
 		})
-		for i := range 12_000 {
-			account := fmt.Sprintf("user%d@example.com", i)
-			s := SessionID{Account: account, ID: "s"}
-			handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
-				HibernationStart{Session: s}, StanzaQueued{Session: s, Stanza: message("m1")})
-		}
-		pass(time.Minute)
-		began := time.Now()
-		require.NoError(t, e.Close(t.Context()))
-		assert.LessOrEqual(t, time.Since(began), 1100*time.Millisecond)
-		assert.Positive(t, kept.Load())
-		assert.LessOrEqual(t, kept.Load(), int32(10_000))
+		sleeping(t, e, juliet)
+		sleeping(t, e, users(10_000)...)
+		require.NoError(t, closeWithin(t, e, time.Second))
+		assert.Len(t, snapshots(t, store), 10_000)
+		assert.NotContains(t, snapshots(t, store), juliet)
 		pass(time.Minute)
 		assert.Empty(t, log.got, "the calls that Close has given up are no failures of the Store")
 		assert.Zero(t, e.Store().Fails)
@@ -322,5 +308,88 @@ func TestKeepWithoutRecordedSuccess(t *testing.T) {
 		assert.Equal(t, waiting, parts(e)["background"])
 		close(release)
 		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// The Keeper has to know of a message that has notified a phone, as long as the
+// host can report the message again. Only KeepAll stores that before Close.
+func TestWhichHistoriesAreKept(t *testing.T) {
+	s := phoneSession
+	asleep := HibernationStart{Session: s, Stanzas: []Stanza{message("m1")}}
+	delayed := AckDelayed{Session: s, Stanzas: asleep.Stanzas}
+	for name, c := range map[string]struct {
+		notifies, then Event
+		after          time.Duration
+		want           int
+	}{
+		"hibernated":     {asleep, SessionActive{Session: s}, time.Hour, 1},
+		"connected":      {delayed, SessionActive{Session: s}, time.Hour, 1},
+		"acknowledged":   {delayed, Acknowledged{Session: s, IDs: []string{"m1"}}, time.Hour, 0},
+		"just ended":     {asleep, SessionClose{Session: s}, time.Minute, 1},
+		"ended long ago": {asleep, SessionClose{Session: s}, time.Hour, 0},
+	} {
+		for mode, beforeClose := range map[KeepMode]int{KeepLate: 0, KeepAll: c.want} {
+			synctest.Test(t, func(t *testing.T) {
+				store := NewMemoryStore()
+				e := newEngine(t, Config{Publisher: accept, Store: store, Keep: mode})
+				handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone}, c.notifies)
+				pass(time.Minute)
+				handle(t, e, c.then)
+				pass(c.after)
+				assert.Len(t, snapshots(t, store), beforeClose, name)
+				require.NoError(t, e.Close(t.Context()))
+				assert.Len(t, snapshots(t, store), c.want, name)
+			})
+		}
+	}
+}
+
+// After a restart, only an account with an unsent notification is read. That
+// read is repeated until it succeeds.
+func TestRestoredAccountsAreRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		svc := new(double.Publisher)
+		e := newEngine(t, Config{Publisher: svc, Store: memory})
+		sleeping(t, e, nurse)
+		svc.SetReply(unreachable)
+		raise(t, e, message("m1"), juliet)
+		require.NoError(t, e.Close(t.Context()))
+
+		var reads atomic.Int32
+		down := on()
+		store := &double.Store{
+			Store: memory, Before: counting(&reads, "List", double.Failing(down, "List")),
+		}
+		svc = new(double.Publisher)
+		e = newEngine(t, Config{Publisher: svc, Store: store.Full()})
+		pass(5 * time.Second)
+		down.Store(false)
+		pass(time.Minute)
+		assert.Equal(t, []string{juliet}, accounts(svc.Take()))
+		assert.EqualValues(t, 4, reads.Load())
+		closeAtOnce(t, e)
+	})
+}
+
+// The time limit of Kept applies to each snapshot, and not to all together.
+func TestKeptIsSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(nil)
+		store.OnKept = func(ctx context.Context) iter.Seq2[Kept, error] {
+			return func(yield func(Kept, error) bool) {
+				for _, account := range users(3) {
+					time.Sleep(20 * time.Second)
+					if !yield(Kept{Account: account}, ctx.Err()) {
+						return
+					}
+				}
+			}
+		}
+		e := newEngine(t, Config{Publisher: accept, Store: store.Full()})
+		assert.False(t, e.Resumed().Done)
+		pass(time.Minute)
+		assert.Equal(t, ResumeStatus{Keeps: true, Done: true, Lost: 3}, e.Resumed())
+		closeAtOnce(t, e)
 	})
 }

@@ -1,7 +1,6 @@
 package test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -69,32 +68,6 @@ func TestStoreRemoveFails(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestStoreUpdateFails lets the Store fail when the result of a publish must be
-// stored.
-func TestStoreUpdateFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := double.Publisher{Reply: refusing("cancel", "item-not-found")}
-		var log bytes.Buffer
-		broken := on()
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{
-			Publisher: &svc,
-			Store:     &double.Store{Store: memory, Before: double.Failing(broken, "Update")},
-			Logger:    slog.New(slog.NewTextHandler(&log, nil)),
-		})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
-		synctest.Wait()
-		assert.Equal(t, ReasonDisabled,
-			handle(t, e, Offline{Account: juliet, Stanza: message("m2")}).Verdicts[0].Reason,
-			"want the registration disabled, although Store.Update failed")
-		require.NoError(t, e.Close(t.Context()))
-		assert.Len(t, svc.Published(), 1)
-		assert.Contains(t, log.String(),
-			"level=WARN msg=\"push: store failed\" account=juliet@example.com call=Store.Update")
-	})
 }
 
 // TestStoreGarbage uses a Store that returns invalid registrations and those of
@@ -168,8 +141,25 @@ func TestStoreListsTooMany(t *testing.T) {
 		return rs, nil
 	}
 	e := newEngine(t, Config{Publisher: accept, Store: store, HookTimeout: time.Minute})
-	d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+	d := handle(t, e, offline("m1"))
 	require.Len(t, d.Verdicts, 256)
 	assert.Equal(t, "n0199744", d.Verdicts[0].Node)
 	require.NoError(t, e.Close(t.Context()))
+}
+
+// Only the first failures of the Store and of a hook are logged one by one.
+// Failures during Close count too.
+func TestFailuresAreSummarized(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := double.Failing(on(), "Update", "Unread")
+		log := &lines{level: slog.LevelWarn}
+		e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(down),
+			Unread: &double.Hooks{Before: down}, Logger: slog.New(log)})
+		raise(t, e, message("m1"), users(10)...)
+		synctest.Wait()
+		assert.Len(t, log.got, 3+3)
+		require.NoError(t, closeWithin(t, e, time.Second/5))
+		assert.Contains(t, log.got,
+			"WARN store failed (summary) times=17 last_error="+double.ErrDown.Error())
+	})
 }

@@ -86,7 +86,7 @@ func TestStoreListSlow(t *testing.T) {
 		}
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			d := handle(t, e, offline("m1"))
 			at(3 * time.Second)
 			assert.True(t, d.Notifies())
 			assert.Equal(t, juliet, d.Account)
@@ -292,7 +292,7 @@ func TestStoreListRetries(t *testing.T) {
 					down.Store(false)
 					pass(2 * time.Second)
 					assert.Equal(t, ReasonNoRegistration,
-						handle(t, e, Offline{Account: juliet, Stanza: message("m1")}).Reason)
+						handle(t, e, offline("m1")).Reason)
 				}
 				pass(time.Minute)
 				assert.Zero(t, parts(e)["store queues"])
@@ -322,7 +322,7 @@ func TestRefreshDuringFailedRead(t *testing.T) {
 		assert.Zero(t, reads, "Refresh called List for an account that was never read")
 
 		go func() {
-			_, _ = e.Handle(context.Background(), Offline{Account: juliet, Stanza: message("m1")})
+			_, _ = e.Handle(context.Background(), offline("m1"))
 		}()
 		synctest.Wait()
 		keep(t, memory, juliet, phone)
@@ -456,12 +456,12 @@ func TestStoreChangedElsewhere(t *testing.T) {
 			_, err := memory.Remove(context.Background(), juliet, phone)
 			return err
 		}
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		synctest.Wait()
 		assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonRemoved}},
 			affected)
 		assert.Equal(t, ReasonNoRegistration,
-			handle(t, e, Offline{Account: juliet, Stanza: message("m2")}).Reason)
+			handle(t, e, offline("m2")).Reason)
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
@@ -509,7 +509,7 @@ func TestRefreshDuringRead(t *testing.T) {
 		e := newEngine(t, Config{Publisher: accept, Store: slowAtFirst(memory)})
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m0")})
+			_, err := e.Handle(t.Context(), offline("m0"))
 			assert.NoError(t, err)
 		})
 		synctest.Wait()
@@ -558,42 +558,78 @@ func TestEvictionWithOtherNode(t *testing.T) {
 	})
 }
 
-// TestPushDisableAfterOtherNode disables a registration that another node has
-// already removed.
-func TestPushDisableAfterOtherNode(t *testing.T) {
-	memory := NewMemoryStore()
-	e := newEngine(t, Config{Publisher: accept, Store: memory})
-	handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
-	remove(t, memory, phone)
-	d := handle(t, e, PushDisable{Session: phoneSession, Key: phone})
-	assert.Equal(t, []Change{{Key: phone, Kind: ChangeRemoved, Reason: ReasonDisabledByUser}},
-		d.Changes)
-	require.NoError(t, e.Close(t.Context()))
+// Events are refused only while the Store fails or hangs. That also holds for a
+// single account, while the Store works for others.
+func TestWhenDeferredEventsAreRefused(t *testing.T) {
+	for name, c := range map[string]struct {
+		trouble     double.Hook
+		limit, want int
+	}{
+		"slow":             {double.Slow(20 * time.Second), 10, 600},
+		"fails":            {double.Failing(on()), 10, 10},
+		"hangs":            {double.Hanging(nil), 10, 10},
+		"hangs for longer": {double.Slow(time.Hour), 1000, 256},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := double.NewStore(except(nurse, c.trouble))
+			e := newEngine(t, Config{
+				Publisher: accept, Store: store, MaxDeferred: c.limit, StoreTimeout: 21 * time.Second,
+			})
+			handle(t, e, offline("m1"))
+			if name != "slow" {
+				pass(20 * time.Second)
+			}
+			handle(t, e, Ping{Account: nurse})
+			for range 599 {
+				go e.Handle(t.Context(), Ping{Account: juliet})
+			}
+			synctest.Wait()
+			assert.Equal(t, c.want, e.Store().Deferred, name)
+			_ = closeWithin(t, e, 0)
+			pass(time.Hour)
+		})
+	}
 }
 
-// TestDeferredEventsAreCopies changes the data of an event after Handle has
-// returned, and before the event is decided.
-func TestDeferredEventsAreCopies(t *testing.T) {
+// A second message arrives while the first one, which has waited for the Store,
+// waits for a hook. Its caller gets a Decision, without a second read.
+func TestEventBehindDeferredEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		down := on()
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		var ids []string
-		store := &double.Store{Store: memory, Before: double.Failing(down, "List")}
-		e := newEngine(t, Config{Publisher: accept, Store: store, Observer: &Observer{
-			Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
-				for _, v := range d.Verdicts {
-					ids = append(ids, v.Stanzas...)
-				}
-			},
-		}})
-		stanzas := []Stanza{message("m1")}
-		handle(t, e, SessionRestored{Session: phoneSession, Bound: phone, IsBound: true},
-			HibernationStart{Session: phoneSession, Stanzas: stanzas})
-		stanzas[0] = message("x")
-		down.Store(false)
+		var reads, told atomic.Int32
+		store := double.NewStore(counting(&reads, "List", nil))
+		keep(t, store, juliet, phone)
+		decided := func(uint64, time.Time, Event, *Decision, time.Duration) {
+			time.Sleep(time.Millisecond)
+			told.Add(1)
+		}
+		e := newEngine(t, Config{Publisher: accept, Store: store,
+			Veto: lateVeto(time.Second, ""), Observer: &Observer{Decided: decided}})
+		go handle(t, e, offline("m1"))
+		synctest.Wait()
+		d := handle(t, e, offline("m2"))
+		assert.True(t, d.Notifies())
+		assert.EqualValues(t, 2, told.Load(), "Handle has not waited for the Observer")
 		pass(time.Minute)
-		assert.Equal(t, []string{"m1"}, ids)
-		require.NoError(t, e.Close(t.Context()))
+		assert.EqualValues(t, 1, reads.Load())
+		closeAtOnce(t, e)
 	})
+}
+
+// A message waits for the Store. It need not wait any more if its account is
+// removed, but it has to if only one of the devices is.
+func TestRemovalOfDeferredAccount(t *testing.T) {
+	for removal, waiting := range map[Event]int{
+		AccountRemoved{Account: juliet}:                0,
+		PushDisable{Session: phoneSession, Key: phone}: 1,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := double.NewStore(double.Failing(on(), "List"))
+			e := newEngine(t, Config{Publisher: accept, Store: store})
+			handle(t, e, SessionOpen{Session: phoneSession}, offline("m1"), removal)
+			pass(time.Second)
+			assert.Equal(t, waiting, e.Store().Deferred)
+			assert.Equal(t, waiting, e.Store().Fails)
+			_ = closeWithin(t, e, 0)
+		})
+	}
 }

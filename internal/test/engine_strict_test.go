@@ -29,6 +29,19 @@ func TestStrict(t *testing.T) {
 		st.MessageID = client
 		return st
 	}
+	archived := func(id string) Stanza {
+		st := named(id, "c1")
+		st.Archived = true
+		return st
+	}
+	inRoom := func(id, roomID string) Stanza {
+		st := named(id, "c1")
+		st.Details = &Details{RoomID: roomID}
+		return st
+	}
+	twice := func(first, second Stanza) []Event {
+		return []Event{ArchiveAdded{Account: juliet, Stanza: first}, Offline{Account: juliet, Stanza: second}}
+	}
 	other := message("m1")
 	other.Body = "another text"
 	odd := message("m2")
@@ -44,11 +57,11 @@ func TestStrict(t *testing.T) {
 			Session: s, Stanzas: []Stanza{message("m2")},
 		}, StanzaQueued{Session: s, Stanza: message("m3")},
 			HibernationEnd{Session: s}, Acknowledged{Session: s, IDs: []string{"m2", "m3"}},
-			SessionClose{Session: s}, Offline{Account: juliet, Stanza: message("m1")}}, "", ""},
+			SessionClose{Session: s}, offline("m1")}, "", ""},
 		"valid, restored session": {[]Event{SessionRestored{Session: s, JID: juliet + "/phone", Bound: phone, IsBound: true, Hibernated: true}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "", ""},
 		"valid, not resumed":      {[]Event{open, enable, HibernationStart{Session: s, Stanzas: []Stanza{message("m2")}}, SessionClose{Session: s}}, "", ""},
 		"closed twice":            {[]Event{open, SessionClose{Session: s}, SessionClose{Session: s}}, "", ""},
-		"account in two forms":    {[]Event{ArchiveAdded{Account: "Juliet@Example.com", Stanza: message("m1")}, Offline{Account: juliet, Stanza: message("m1")}}, "jid", `was "Juliet@Example.com" in an earlier event`},
+		"account in two forms":    {[]Event{ArchiveAdded{Account: "Juliet@Example.com", Stanza: message("m1")}, offline("m1")}, "jid", `was "Juliet@Example.com" in an earlier event`},
 		"valid, JIDs not normalized": {[]Event{SessionOpen{
 			Session: SessionID{Account: "Juliet@Example.com", ID: "s1"},
 			JID:     "JULIET@example.com/phone",
@@ -109,8 +122,15 @@ func TestStrict(t *testing.T) {
 			ArchiveAdded{Account: juliet, Stanza: named("a2", "c1")}, StanzaQueued{
 				Session: s, Stanza: named("q2", "c1"),
 			}}, "stanza-id", "in archive-added"},
-		"valid, service of a browser": {[]Event{open, PushEnable{Session: s, Key: Key{Service: "https://push.example.net", Node: "x"}}}, "", ""},
-		"never acknowledged":          {[]Event{open, enable, HibernationStart{Session: s, Stanzas: []Stanza{message("m1")}}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "acknowledged", "XEP-0198"},
+		"valid, archived twice":             {twice(archived("a1"), archived("a2")), "", ""},
+		"valid, archived twice by a room":   {twice(inRoom("a1", "a1"), inRoom("a2", "a2")), "", ""},
+		"archived, then another ID":         {twice(archived("a1"), inRoom("q1", "")), "stanza-id", "same ID"},
+		"another ID, then archived":         {twice(inRoom("q1", "a1"), archived("a1")), "stanza-id", "same ID"},
+		"valid, sent again and stored":      {append(twice(named("a1", "c1"), named("a1", "c1")), Offline{Account: juliet, Stanza: named("a2", "c1")}), "", ""},
+		"invalid JID of a session":          {[]Event{SessionOpen{Session: s, JID: "juliet@@/phone"}}, "jid", "is not a JID"},
+		"valid, resumed after Acknowledged": {[]Event{open, AckDelayed{Session: s, Stanzas: []Stanza{message("m1")}}, Acknowledged{Session: s}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "", ""},
+		"valid, service of a browser":       {[]Event{open, PushEnable{Session: s, Key: Key{Service: "https://push.example.net", Node: "x"}}}, "", ""},
+		"never acknowledged":                {[]Event{open, enable, HibernationStart{Session: s, Stanzas: []Stanza{message("m1")}}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "acknowledged", "XEP-0198"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -174,7 +194,7 @@ func TestStrict(t *testing.T) {
 	t.Run("bounded", func(t *testing.T) { // texts and accounts are remembered for a limited time
 		e := newEngine(t, Config{Publisher: accept, Strict: true})
 		again := func(stanzas, accounts int) error {
-			_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
+			_, err := e.Handle(t.Context(), offline("m1"))
 			require.NoError(t, err)
 			for i := range stanzas {
 				st := message(fmt.Sprint("other", i))
@@ -197,7 +217,7 @@ func TestStrict(t *testing.T) {
 			for _, answers := range []bool{false, true} {
 				e := newEngine(t, Config{Strict: true,
 					Publisher: PublisherFunc(func(ctx context.Context, n *Notification) error {
-						if answers && n.Try == 2 {
+						if answers && n.Try == 4 {
 							return nil
 						}
 						return context.DeadlineExceeded
@@ -205,7 +225,7 @@ func TestStrict(t *testing.T) {
 				handle(t, e, open)
 				handle(t, e, enable)
 				handle(t, e, SessionClose{Session: s})
-				handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+				handle(t, e, offline("m1"))
 				pass(time.Hour)
 				_, err := e.Handle(t.Context(), Ping{Account: "nurse@example.com"})
 				if answers {
@@ -213,6 +233,7 @@ func TestStrict(t *testing.T) {
 				} else {
 					require.ErrorContains(t, err, "Router.HandleReply")
 				}
+				handle(t, e, Ping{Account: nurse}) // the mistake is reported once
 				require.NoError(t, e.Close(t.Context()))
 			}
 		})

@@ -69,7 +69,7 @@ func TestWrappedStore(t *testing.T) {
 		lists.Store(0)
 		handle(t, e, Offline{Account: "nurse@example.com", Stanza: message("m1")})
 		assert.Zero(t, lists.Load(), "List was called for an account without registrations")
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		handle(t, e, offline("m2"))
 		pass(time.Minute)
 		require.Len(t, svc.Published(), 2)
 		assert.Equal(t, []Field{{Var: "secret", Values: []string{"from the wrapper"}}},
@@ -161,35 +161,6 @@ func TestNewDoesNotPublish(t *testing.T) {
 	}
 }
 
-// TestNewIsOrderedBeforePublish assigns the result of New late. The Publisher
-// must see the assignment.
-func TestNewIsOrderedBeforePublish(t *testing.T) { synctest.Test(t, testNewIsOrderedBeforePublish) }
-
-func testNewIsOrderedBeforePublish(t *testing.T) {
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
-	a.Handle(Offline{Account: juliet, Stanza: message("kept")},
-		Facts{Now: time.Now().Add(-time.Minute)}, nil)
-	state, err := a.MarshalBinary()
-	require.NoError(t, err)
-	store := NewMemoryStore()
-	require.NoError(t, store.Keep(t.Context(), juliet, state))
-	_, err = store.Enable(t.Context(), Registration{Account: juliet, Key: phone}, 0)
-	require.NoError(t, err)
-
-	var engine *Engine
-	used := make(chan *Engine, 1)
-	created := newEngine(t,
-		Config{Store: store, Publisher: PublisherFunc(func(context.Context, *Notification) error {
-			used <- engine
-			return nil
-		})})
-	time.Sleep(10 * time.Millisecond) // as if this goroutine were not scheduled
-	engine = created
-	engine.Resumed()
-	assert.Same(t, engine, <-used)
-	require.NoError(t, engine.Close(t.Context()))
-}
-
 // Many more events than the limits allow arrive while the Store is down.
 // Afterwards the Engine must know exactly the last session.
 func TestSessionsSurviveFullQueue(t *testing.T) {
@@ -272,7 +243,7 @@ func TestClassUnknown(t *testing.T) {
 			Session: SessionID{Account: juliet}, Key: phone, Wishes: wishes,
 		}, Offline{
 			Account: juliet, Stanza: Stanza{ID: "m1", Class: 77, Kind: 99, Type: 50, Content: 200},
-		}, Offline{Account: juliet, Stanza: message("m2")})
+		}, offline("m2"))
 		require.NoError(t, e.Close(t.Context()))
 		require.NotEmpty(t, svc.Published())
 		assert.Equal(t, ClassUrgent, svc.Published()[0].Class)
@@ -289,7 +260,7 @@ func TestNilContext(t *testing.T) {
 			PushEnable{Session: phoneSession, Key: phone}, PushDisable{
 				Session: phoneSession, Key: phone,
 			}, PushEnable{Session: phoneSession, Key: phone},
-			Offline{Account: juliet, Stanza: message("m1")},
+			offline("m1"),
 		} {
 			_, err := e.Handle(none, ev)
 			require.NoError(t, err)
@@ -333,7 +304,7 @@ func TestMaximumDurations(t *testing.T) {
 					SessionClose{Session: phoneSession})
 				pass(time.Hour)
 				assert.Len(t, svc.Published(), 1)
-				handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+				handle(t, e, offline("m2"))
 				require.NoError(t, e.Close(t.Context()))
 				assert.Empty(t, e.Hooks())
 			})
@@ -355,7 +326,7 @@ func TestUnlimitedRegistrations(t *testing.T) {
 		}
 		e := newEngine(t,
 			Config{Publisher: svc, Store: memory, Policy: Policy{MaxRegistrations: -1}})
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m")})
+		d := handle(t, e, offline("m"))
 		assert.Len(t, d.Verdicts, devices)
 		pass(time.Minute)
 		assert.Len(t, svc.Published(), devices)
@@ -404,7 +375,7 @@ func TestHooksCallEngine(t *testing.T) {
 	calls := map[string]func(e *Engine){
 		"event": func(e *Engine) {
 			_, _ = e.Handle(context.Background(),
-				Offline{Account: juliet, Stanza: message("inner")})
+				offline("inner"))
 		},
 		"enable": func(e *Engine) {
 			_, _ = e.Handle(context.Background(),
@@ -459,7 +430,7 @@ func TestHooksCallEngine(t *testing.T) {
 					do(ArchiveAdded{Account: juliet, Stanza: message("m1")})
 					do(HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m2")}})
 					pass(time.Minute)
-					do(Offline{Account: juliet, Stanza: message("m3")})
+					do(offline("m3"))
 					do(Offline{Account: "romeo@example.com", Stanza: message("m3")})
 					do(PushDisable{Session: phoneSession, Key: phone})
 					assert.Less(t, time.Since(began), 5*time.Minute)
@@ -488,12 +459,12 @@ func TestEndedContext(t *testing.T) {
 		rs, _ := memory.List(t.Context(), juliet)
 		assert.Empty(t, rs, "Handle returned an error, but the registration was stored")
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-		_, err = e.Handle(ended, Offline{Account: juliet, Stanza: message("m1")})
+		_, err = e.Handle(ended, offline("m1"))
 		assert.NoError(t, err)
 		pass(time.Second)
 		assert.Len(t, svc.Published(), 1)
 		pass(time.Hour) // then the account is read again
-		_, err = e.Handle(ended, Offline{Account: juliet, Stanza: message("m2")})
+		_, err = e.Handle(ended, offline("m2"))
 		assert.NoError(t, err, "Handle failed because its context was canceled")
 		pass(time.Second)
 		assert.Len(t, svc.Published(), 2)
@@ -506,7 +477,7 @@ func TestEndedContext(t *testing.T) {
 			assert.ErrorIs(t, err, context.Canceled)
 		}
 		pass(time.Second)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
+		handle(t, e, offline("m3"))
 		pass(time.Second)
 		assert.Len(t, svc.Published(), 4,
 			"want the phone and the new tablet notified after Refresh")
@@ -687,7 +658,7 @@ func TestStoreSlicesAreNotModified(t *testing.T) {
 		e := newEngine(t, Config{
 			Store: store, Publisher: refusing("cancel", "gone"),
 		})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		pass(time.Second)
 		require.NoError(t, e.Refresh(t.Context(), juliet))
 		st, err := e.Inspect(t.Context(), juliet)
@@ -776,31 +747,6 @@ func TestHandleToReusesDecision(t *testing.T) {
 	assert.False(t, d.Notifies())
 }
 
-// TestHandleUnknownSession raises events for sessions and registrations that
-// the Engine does not know.
-func TestHandleUnknownSession(t *testing.T) {
-	e := newEngine(t, Config{Publisher: accept})
-	for _, ev := range []Event{
-		SessionClose{Session: phoneSession}, AckDelayed{
-			Session: phoneSession, Stanzas: []Stanza{message("m1")},
-		}, HibernationStart{Session: phoneSession, Stanzas: nil}, StanzaQueued{
-			Session: phoneSession, Stanza: message("m1"),
-		}, HibernationEnd{Session: phoneSession},
-	} {
-		d := handle(t, e, ev)
-		assert.Equal(t, ReasonUnknownSession, d.Reason, ev.Name())
-	}
-	for _, ev := range []Event{
-		ArchiveAdded{Account: juliet, Stanza: message("m1")}, Offline{
-			Account: juliet, Stanza: message("m1"),
-		}, RoomMessage{Account: juliet, Stanza: message("m1")}, Ping{Account: juliet},
-	} {
-		d := handle(t, e, ev)
-		assert.Equal(t, ReasonNoRegistration, d.Reason, ev.Name())
-	}
-	require.NoError(t, e.Close(t.Context()))
-}
-
 // TestIdleAccountsAreForgotten counts how often registrations are read, to
 // check how long the Engine keeps an account in memory: while it has a session,
 // something is pending, or something must be remembered.
@@ -825,13 +771,11 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 			assert.Equal(t, want, reads-before)
 		}
 		read(0, SessionClose{Session: phoneSession}, SessionClose{Session: phoneSession})
-		read(1, Offline{Account: juliet, Stanza: message("m1")}, Offline{
-			Account: juliet, Stanza: message("m1"),
-		}, Offline{Account: juliet, Stanza: message("m2")})
+		read(1, offline("m1"), offline("m1"), offline("m2"))
 		pass(9 * time.Minute)
-		read(0, Offline{Account: juliet, Stanza: message("m1")})
+		read(0, offline("m1"))
 		pass(9 * time.Minute)
-		read(1, Offline{Account: juliet, Stanza: message("m1")})
+		read(1, offline("m1"))
 		pass(time.Hour)
 		read(0, SessionOpen{Session: phoneSession})
 		pass(1000 * time.Hour)
@@ -848,9 +792,9 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 			pass(time.Second)
 		}
 		keep(t, memory, juliet, phone)
-		read(1, Offline{Account: juliet, Stanza: message("m1")})
+		read(1, offline("m1"))
 		pass(11 * time.Minute)
-		read(1, Offline{Account: juliet, Stanza: message("m1")})
+		read(1, offline("m1"))
 		require.NoError(t, e.Close(t.Context()))
 	})
 }

@@ -50,7 +50,7 @@ func TestReplyDuringEnable(t *testing.T) {
 							}
 						})})
 					enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
-					handle(t, e, enable, Offline{Account: juliet, Stanza: message("m1")})
+					handle(t, e, enable, offline("m1"))
 					faulty.Store(broken)
 					reply := func() {
 						time.Sleep(time.Second)
@@ -584,8 +584,8 @@ func TestLoginIsRememberedInStore(t *testing.T) {
 				run(SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
 					PushEnable{Session: phoneSession, Key: phone},
 					SessionClose{Session: phoneSession},
-					Offline{Account: juliet, Stanza: message("m1")},
-					Offline{Account: juliet, Stanza: message("m2")})
+					offline("m1"),
+					offline("m2"))
 				require.Len(t, svc.Published(), 1)
 
 				var last Event = SessionClose{Session: phoneSession}
@@ -599,8 +599,8 @@ func TestLoginIsRememberedInStore(t *testing.T) {
 				if c.works {
 					svc.SetReply(nil)
 				}
-				run(Offline{Account: juliet, Stanza: message("m3")})
-				run(Offline{Account: juliet, Stanza: message("m4")})
+				run(offline("m3"))
+				run(offline("m4"))
 				assert.Len(t, svc.Published(), c.want)
 				if h := health(t, memory); c.want == 2 {
 					assert.Zero(t, h.Disabled)

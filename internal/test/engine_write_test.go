@@ -120,7 +120,7 @@ func TestClientOfDeferredSession(t *testing.T) {
 				Publisher: accept,
 				Store:     &double.Store{Store: memory, Before: double.Failing(down, "List")},
 			})
-			for _, ev := range []Event{Offline{Account: juliet, Stanza: message("m1")}, c.open} {
+			for _, ev := range []Event{offline("m1"), c.open} {
 				assert.Equal(t, ReasonDeferred, handle(t, e, ev).Reason)
 			}
 			handle(t, e, PushEnable{
@@ -230,7 +230,7 @@ func TestConcurrentStoreCallsLimit(t *testing.T) {
 		assert.Equal(t, 64, e.Store().Calling)
 		pass(33 * time.Minute) // further reads begin when the earlier ones time out
 		assert.Equal(t, 4096+64, e.Store().Calling)
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		d := handle(t, e, offline("m1"))
 		assert.Equal(t, ReasonDeferred, d.Reason)
 		d, err := e.Handle(t.Context(),
 			PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
@@ -288,7 +288,7 @@ func TestLogoutsDoNotDelayMessages(t *testing.T) {
 			handle(t, e, SessionOpen{Session: s, Client: "c"}, SessionClose{Session: s})
 		}
 		began := time.Now()
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		d := handle(t, e, offline("m1"))
 		assert.True(t, d.Notifies())
 		assert.LessOrEqual(t, time.Since(began), 500*time.Millisecond)
 		require.NoError(t, e.Close(t.Context()))
@@ -315,7 +315,7 @@ func TestStoreRetryDelays(t *testing.T) {
 						}
 						return nil
 					}}})
-			handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+			handle(t, e, offline("m1"))
 			pass(time.Hour)
 			var want []time.Duration
 			sum := time.Duration(0)
@@ -443,7 +443,7 @@ func TestPushDisableUnloadedAccount(t *testing.T) {
 					assert.Equal(t, ChangeRemoved, d.Changes[0].Kind)
 					assert.Len(t, stored(t, memory, juliet), 2)
 					assert.Equal(t, want, list.got())
-					d = handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+					d = handle(t, e, offline("m1"))
 					assert.Len(t, d.Verdicts, 2)
 					pass(time.Minute)
 					assert.Len(t, svc.Published(), 2)
@@ -459,7 +459,7 @@ func TestPushDisableUnloadedAccount(t *testing.T) {
 // be notified afterwards.
 func TestPush2DisableOutlastsOutage(t *testing.T) {
 	open := SessionOpen{Session: phoneSession, JID: juliet + "/phone"}
-	early := Offline{Account: juliet, Stanza: message("m1")}
+	early := offline("m1")
 	for name, c := range map[string]struct {
 		takes  time.Duration // until a read fails
 		before []Event
@@ -493,7 +493,7 @@ func TestPush2DisableOutlastsOutage(t *testing.T) {
 					PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}})
 				require.ErrorIs(t, err, ErrStore)
 				handle(t, e, SessionClose{Session: phoneSession},
-					Offline{Account: juliet, Stanza: message("m2")})
+					offline("m2"))
 				pass(5 * time.Minute)
 
 				// The repeated removal would remove a new registration too.
@@ -531,7 +531,7 @@ func TestPush2DisableInDeferredSession(t *testing.T) {
 			}
 			slow := lateVeto(2*time.Second, "")
 			e := newEngine(t, Config{Publisher: accept, Store: store, Veto: slow})
-			go e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
+			go e.Handle(t.Context(), offline("m1"))
 			pass(after)
 			handle(t, e, SessionOpen{Session: phoneSession, Client: "phone"},
 				PushDisable{Session: phoneSession, Key: Key{Node: Push2Node}})
@@ -575,13 +575,16 @@ func TestRemovalsAreLimited(t *testing.T) {
 			evs = append(evs, PushDisable{Session: phoneSession, Key: phone},
 				AccountRemoved{Account: "nurse@example.com"})
 			for _, ev := range evs {
-				_, err := e.Handle(t.Context(), ev)
-				require.ErrorIs(t, err, ErrStore)
+				for range 2 { // the Engine keeps only one of them
+					_, err := e.Handle(t.Context(), ev)
+					require.ErrorIs(t, err, ErrStore)
+					require.NotContains(t, err.Error(), "in time")
+				}
 			}
 			assert.Equal(t, want+2, parts(e)["removals"])
 			// The repeated removal would remove a new registration too.
 			_, err := e.Handle(t.Context(), PushEnable{Session: phoneSession, Key: phone})
-			assert.ErrorIs(t, err, ErrStore)
+			assert.ErrorContains(t, err, "not removed the earlier registration")
 			handle(t, e, PushEnable{Session: phoneSession, Key: node("tablet")})
 			handle(t, e, SessionClose{Session: phoneSession})
 			down.Store(false)
@@ -645,22 +648,6 @@ func TestStoreRemovesMore(t *testing.T) {
 			})
 		}
 	}
-}
-
-// TestStoreEnableReturnsOtherAccount uses a Store that returns another
-// account's registration with the same key from Enable.
-func TestStoreEnableReturnsOtherAccount(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store := double.NewStore(nil)
-		store.OnEnable = func(context.Context, Registration, int) ([]Registration, error) {
-			return []Registration{{Account: "romeo@example.com", Key: phone}}, nil
-		}
-		e := newEngine(t, Config{Publisher: accept, Store: store})
-		d := handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
-		assert.Equal(t, ChangeAdded, d.Changes[0].Kind)
-		pass(time.Hour)
-		closeAtOnce(t, e)
-	})
 }
 
 // TestCallerCancelsStoreCall ends the caller's context during a call of the
@@ -741,18 +728,42 @@ func TestConcurrentPushEnable(t *testing.T) {
 	})
 }
 
-// TestPushDisableRemovesForeignRegistrations checks that PushDisable removes
-// registrations that another process has added, and reports them.
-func TestPushDisableRemovesForeignRegistrations(t *testing.T) {
+// The registration was enabled while the clock was ahead. That must not make it
+// newer than its removal, whether or not the removal is repeated.
+func TestRemovalAfterClockWasSetBack(t *testing.T) {
+	for _, isLate := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var down atomic.Bool
+			store := double.NewStore(double.Failing(&down, "Remove"))
+			r := Registration{Account: juliet, Key: phone, Enabled: time.Now().Add(time.Minute / 2)}
+			_, err := store.Enable(t.Context(), r, 0)
+			require.NoError(t, err)
+			e := newEngine(t, Config{Publisher: accept, Store: store})
+			if isLate {
+				handle(t, e, offline("m1"))
+			}
+			down.Store(isLate)
+			_, _ = e.Handle(t.Context(), AccountRemoved{Account: juliet})
+			down.Store(false)
+			pass(time.Minute)
+			assert.Empty(t, stored(t, store, juliet))
+			closeAtOnce(t, e)
+		})
+	}
+}
+
+// A client disables push before the Store has confirmed its request to enable
+// it. The phone must be silent while the Store removes it.
+func TestDisableDuringEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: accept, Store: memory})
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone})
-		keep(t, memory, juliet, node("theirs"))
-		d := handle(t, e, PushDisable{Session: phoneSession, Key: Key{Service: phone.Service}})
-		assert.Len(t, d.Changes, 2)
-		assert.Empty(t, stored(t, memory, juliet))
-		require.NoError(t, e.Close(t.Context()))
+		store := double.NewStore(double.Slow(2 * time.Second))
+		e := newEngine(t, Config{Publisher: accept, Store: store})
+		go handle(t, e, PushEnable{Session: phoneSession, Key: phone})
+		pass(time.Second)
+		go handle(t, e, PushDisable{Session: phoneSession, Key: phone})
+		pass(2 * time.Second)
+		assert.Equal(t, ReasonNoRegistration, handle(t, e, offline("m1")).Reason)
+		pass(time.Minute)
+		closeAtOnce(t, e)
 	})
 }

@@ -246,7 +246,7 @@ func TestOwnStanzasInQueueAllocateNothing(t *testing.T) {
 // shortened. Nothing of the earlier event may show in the new Verdicts.
 func TestVerdictsAfterTruncation(t *testing.T) {
 	a := NewAccount(juliet, nil, registered("n1"))
-	ev := Offline{Account: juliet, Stanza: message("m1")}
+	ev := offline("m1")
 	var d Decision
 	a.Handle(ev, Facts{Now: newYear}, &d)
 	require.True(t, d.Notifies())

@@ -19,11 +19,15 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file contains the values and helpers that many tests use.
 
-const juliet = "juliet@example.com"
+const (
+	juliet = "juliet@example.com"
+	nurse  = "nurse@example.com"
+)
 
 var (
 	phone        = Key{Service: "push.example.net", Node: "phone"}
@@ -263,3 +267,39 @@ func (b *lockedBuffer) Write(p []byte) (int, error) {
 }
 
 func (b *lockedBuffer) Close() error { return nil }
+
+// except returns a Hook that calls h for all accounts but one.
+func except(spared string, h double.Hook) double.Hook {
+	return func(ctx context.Context, method, account string) error {
+		if account == spared {
+			return nil
+		}
+		return h(ctx, method, account)
+	}
+}
+
+// counting returns a Hook that counts the calls of a method, and then calls h,
+// which can be nil.
+func counting(n *atomic.Int32, counted string, h double.Hook) double.Hook {
+	return func(ctx context.Context, method, account string) error {
+		if method == counted {
+			n.Add(1)
+		}
+		if h == nil {
+			return nil
+		}
+		return h(ctx, method, account)
+	}
+}
+
+// snapshots returns the accounts that have a snapshot in the Keeper.
+func snapshots(t *testing.T, k Keeper) (accounts []string) {
+	for kept, err := range k.Kept(t.Context()) {
+		require.NoError(t, err)
+		accounts = append(accounts, kept.Account)
+	}
+	return accounts
+}
+
+// offline returns the event for a message to Juliet.
+func offline(id string) Offline { return Offline{Account: juliet, Stanza: message(id)} }

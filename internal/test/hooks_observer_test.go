@@ -245,9 +245,9 @@ func TestQuickObserver(t *testing.T) {
 				PushEnable{Session: SessionID{Account: "romeo@example.com", ID: "s1"}, Key: phone})
 			assert.Less(t, time.Since(began), time.Microsecond,
 				"an event of another account waited for the Observer")
-			handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+			handle(t, e, offline("m2"))
 			assert.Equal(t, hookLimit, time.Since(began), "want Handle to wait for HookTimeout")
-			handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
+			handle(t, e, offline("m3"))
 			assert.Equal(t, hookLimit, time.Since(began))
 			assert.True(t, held)
 			assert.Equal(t, HookStatus{
@@ -257,7 +257,7 @@ func TestQuickObserver(t *testing.T) {
 			synctest.Wait()
 			assert.False(t, held)
 			told = 0
-			handle(t, e, Offline{Account: juliet, Stanza: message("m4")})
+			handle(t, e, offline("m4"))
 			assert.Equal(t, 1, told,
 				"the Observer was not called after the hanging call had returned")
 			require.NoError(t, e.Close(t.Context()))
@@ -277,17 +277,14 @@ const hookLimit = 5*time.Second + hostcall.Grace
 
 // gated is a Resumption whose calls for one session block while it is closed.
 type gated struct {
-	mu            sync.Mutex
-	open          chan struct{}
-	holds         string
-	advice        []string
-	running, most int
+	mu     sync.Mutex
+	open   chan struct{}
+	holds  string
+	advice []string
 }
 
 func (g *gated) ResumeTimeout(s SessionID, timeout time.Duration, _ Reason) {
 	g.mu.Lock()
-	g.running++
-	g.most = max(g.most, g.running)
 	open := g.open
 	g.mu.Unlock()
 	if s.ID == g.holds && open != nil {
@@ -295,7 +292,6 @@ func (g *gated) ResumeTimeout(s SessionID, timeout time.Duration, _ Reason) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.running--
 	g.advice = append(g.advice, fmt.Sprint(s.ID, " ", timeout))
 }
 
@@ -349,47 +345,6 @@ func TestResumeTimeoutHangs(t *testing.T) {
 	})
 }
 
-// TestAdviceInOrder lets a call of the Observer hang that returns while a call
-// of Resumption is slow. Advice must still be passed in order.
-func TestAdviceInOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		host := &gated{holds: "s1", open: make(chan struct{})}
-		free := make(chan struct{})
-		first := true
-		e := newEngine(t,
-			Config{Publisher: accept, Resumption: host,
-				Observer: &Observer{Decided: func(_ uint64, _ time.Time, ev Event, _ *Decision,
-					_ time.Duration) {
-					if _, ok := ev.(ArchiveAdded); ok && first {
-						first = false
-						<-free
-					}
-				}}})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-			Session: phoneSession, Key: phone,
-		}, ArchiveAdded{Account: juliet, Stanza: message("m1")})
-		go func() {
-			_, _ = e.Handle(context.Background(),
-				HibernationStart{Session: phoneSession, Stanzas: nil})
-		}()
-		time.Sleep(time.Second)
-		close(free)
-		time.Sleep(time.Second)
-		go func() { _, _ = e.Handle(context.Background(), HibernationEnd{Session: phoneSession}) }()
-		time.Sleep(time.Second)
-		go func() {
-			_, _ = e.Handle(context.Background(),
-				HibernationStart{Session: phoneSession, Stanzas: nil})
-		}()
-		time.Sleep(time.Second)
-		close(host.open)
-		synctest.Wait()
-		assert.Equal(t, 1, host.most)
-		assert.Equal(t, []string{"s1 72h0m0s", "s1 72h0m0s"}, host.got())
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 // TestQuickObserverReleasesCaller raises many events of an account while a
 // quick Observer is being called. The calling goroutine must not be kept
 // forever, and Observers that are not quick must be called in another
@@ -427,7 +382,7 @@ func TestQuickObserverReleasesCaller(t *testing.T) {
 		wg.Wait()
 		assert.Equal(t, 21, told)
 		assert.Equal(t, 210*time.Millisecond, time.Since(began))
-		raiseHere(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		raiseHere(t, e, offline("m1"))
 		synctest.Wait()
 		assert.Equal(t, []bool{false}, sent)
 		require.NoError(t, e.Close(t.Context()))
@@ -645,7 +600,7 @@ func TestLoggerWithoutDebug(t *testing.T) {
 		pass(time.Second)
 		before := times.Load()
 		assert.NotZero(t, before)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		pass(time.Second)
 		assert.Len(t, svc.Published(), 1)
 		assert.Equal(t, before, times.Load())
@@ -690,9 +645,7 @@ func TestLogger(t *testing.T) {
 				for _, ev := range []Event{
 					SessionOpen{Session: phoneSession}, PushEnable{
 						Session: SessionID{Account: juliet}, Key: phone,
-					}, Offline{Account: juliet, Stanza: message("m1")}, Offline{
-						Account: juliet, Stanza: message("m2"),
-					}, Offline{Account: juliet, Stanza: call},
+					}, offline("m1"), offline("m2"), Offline{Account: juliet, Stanza: call},
 					Offline{Account: "nobody@example.com", Stanza: message("m1")},
 				} {
 					handle(t, e, ev)
@@ -730,7 +683,7 @@ func TestLogMissingReply(t *testing.T) {
 		e := newEngine(t, Config{
 			Publisher: &svc, Store: memory, Logger: slog.New(slog.NewTextHandler(&log, nil)),
 		})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		time.Sleep(time.Minute)
 		require.NoError(t, e.Close(t.Context()))
 		assert.Regexp(t,

@@ -118,7 +118,7 @@ func TestUnreadCounter(t *testing.T) {
 		})})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		send := func(id string) int {
-			handle(t, e, Offline{Account: juliet, Stanza: message(id)})
+			handle(t, e, offline(id))
 			synctest.Wait()
 			got := svc.Published()
 			return got[len(got)-1].Unread
@@ -132,7 +132,7 @@ func TestUnreadCounter(t *testing.T) {
 		assert.Equal(t, 4, send("m4"),
 			"want the Engine's own count after an error of UnreadCounter")
 		slow = true
-		handle(t, e, Offline{Account: juliet, Stanza: message("m5")})
+		handle(t, e, offline("m5"))
 		pass(6 * time.Second)
 		got := svc.Published()
 		require.Len(t, got, 5)
@@ -163,7 +163,7 @@ func TestLiveness(t *testing.T) {
 		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
 		assert.True(t, d.Verdicts[1].Notify)
 		assert.Equal(t, 1, asked)
-		d = handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		d = handle(t, e, offline("m1"))
 		assert.True(t, d.Verdicts[0].Notify, "Liveness was used for an Offline event")
 		assert.Equal(t, 1, asked)
 		err = errors.New("cluster is split")
@@ -333,7 +333,7 @@ func TestVetoWithCanceledContext(t *testing.T) {
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		d, err := e.Handle(ctx, Offline{Account: juliet, Stanza: message("m1")})
+		d, err := e.Handle(ctx, offline("m1"))
 		require.NoError(t, err)
 		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
 		assert.Empty(t, e.Hooks())
@@ -764,7 +764,7 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 				return "muted"
 			}}})
 			handle(t, e, devices[0])
-			d, _ := asks(e, Offline{Account: juliet, Stanza: message("m1")})
+			d, _ := asks(e, offline("m1"))
 			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node("laptop")})
 			pass(5 * time.Second)
 			assert.Equal(t, []string{"phone", "laptop"}, asked)
@@ -780,22 +780,13 @@ func TestConcurrentEventsDuringHook(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			e := newEngine(t, Config{Publisher: accept, Veto: lateVeto(4*time.Second, "muted")})
 			handle(t, e, devices[0])
-			d, err := asks(e, Offline{Account: juliet, Stanza: message("m1")})
+			d, err := asks(e, offline("m1"))
 			_ = closeWithin(t, e, time.Second)
 			pass(5 * time.Second)
 			require.ErrorIs(t, *err, ErrClosed)
 			assert.Empty(t, d.Verdicts)
 		})
 	})
-}
-
-func TestNegativePendingSubscriptions(t *testing.T) {
-	var svc double.Publisher
-	negative := subscriptions(func(string) (int, error) { return -1, nil })
-	e := newEngine(t, Config{Publisher: &svc, Subscriptions: negative})
-	raise(t, e, message("m1"), juliet)
-	require.NoError(t, e.Close(t.Context()))
-	assert.Zero(t, svc.Published()[0].Pending)
 }
 
 // The Vetoer is also asked about a disabled registration that is tried again.
@@ -809,8 +800,74 @@ func TestVetoOfRetry(t *testing.T) {
 		})
 		raise(t, e, message("m1"), juliet)
 		pass(2 * time.Hour)
-		d := handle(t, e, Offline{Account: juliet, Stanza: message("spam")})
+		d := handle(t, e, offline("spam"))
 		assert.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
 		closeAtOnce(t, e)
+	})
+}
+
+func TestSubscriptionCounter(t *testing.T) {
+	for answer, want := range map[int]int{-1: 0, 2: 2} {
+		var svc double.Publisher
+		count := subscriptions(func(string) (int, error) { return answer, nil })
+		e := newEngine(t, Config{Publisher: &svc, Subscriptions: count})
+		raise(t, e, message("m1"), juliet)
+		require.NoError(t, e.Close(t.Context()))
+		assert.Equal(t, want, svc.Published()[0].Pending)
+	}
+}
+
+// VetoPublish can change the content of a notification, but not what identifies
+// it. Its delay does not count if Close would lose the notification.
+func TestVetoPublishChangesNotification(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		e := newEngine(t, Config{Publisher: &svc, Veto: veto{publish: func(n *Notification) string {
+			*n = Notification{Body: "changed", NotBefore: time.Now().Add(time.Hour)}
+			return ""
+		}}})
+		raise(t, e, message("m1"), juliet)
+		closeAtOnce(t, e)
+		n := svc.Published()[0]
+		assert.Len(t, n.Events, 1)
+		assert.Equal(t,
+			Notification{Account: juliet, Key: phone, Events: n.Events, Try: 1, Body: "changed"}, n)
+	})
+}
+
+// An otherwise idle account has another event while a hook runs for one of its
+// messages. The account has to stay in memory for the Decision.
+func TestAccountStaysDuringHook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		store := NewMemoryStore()
+		keep(t, store, juliet, phone)
+		e := newEngine(t, Config{Publisher: &svc, Store: store, Veto: lateVeto(time.Second, "")})
+		go handle(t, e, offline("m1"))
+		synctest.Wait()
+		handle(t, e, ChatChanged{Account: juliet})
+		pass(time.Minute)
+		assert.Len(t, svc.Published(), 1)
+		closeAtOnce(t, e)
+	})
+}
+
+// If a call has to pass hooks, the Engine notes its time. It must neither
+// change the host's stanza for that, nor replace the time of a delayed call.
+func TestCallTimeAtHooks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for sent, want := range map[time.Time]Class{
+			{}:                         ClassUrgent,
+			time.Now().Add(-time.Hour): ClassImportant,
+		} {
+			var svc double.Publisher
+			e := newEngine(t, Config{Publisher: &svc, Veto: veto{}})
+			call := callStanza("m1", ContentCall, CallPropose)
+			call.Details.Call.Sent = sent
+			raise(t, e, call, juliet)
+			closeAtOnce(t, e)
+			assert.Equal(t, want, svc.Published()[0].Class)
+			assert.Equal(t, sent, call.Details.Call.Sent)
+		}
 	})
 }

@@ -188,7 +188,7 @@ func TestNotBefore(t *testing.T) {
 		e := newEngine(t, config)
 		raise(t, e, message("m1"), juliet)
 		pass(time.Hour)
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		handle(t, e, offline("m2"))
 		pass(time.Hour)
 		assert.Empty(t, svc.Published())
 		handle(t, e, Offline{Account: juliet, Stanza: incoming("c1")})
@@ -203,7 +203,7 @@ func TestNotBefore(t *testing.T) {
 		e = newEngine(t, config)
 		pass(time.Hour)
 		assert.Len(t, svc.Published(), 1, "published before NotBefore after a restart")
-		handle(t, e, Offline{Account: juliet, Stanza: message("m3")})
+		handle(t, e, offline("m3"))
 		pass(time.Until(morning) - time.Second)
 		assert.Len(t, svc.Published(), 1)
 		pass(2 * time.Second)
@@ -273,7 +273,7 @@ func TestDue(t *testing.T) {
 
 	raise(SessionOpen{Session: laptop})
 	raise(SessionPresence{Session: laptop, DoNotDisturb: true})
-	raise(Offline{Account: juliet, Stanza: message("m1")})
+	raise(offline("m1"))
 	now = now.Add(3 * time.Hour)
 	assert.True(t, due().After(now), "while the user does not want to be disturbed")
 
@@ -287,13 +287,13 @@ func TestDue(t *testing.T) {
 	publish(end, Reply{})
 	assert.Zero(t, due())
 
-	raise(Offline{Account: juliet, Stanza: message("m2")})
+	raise(offline("m2"))
 	now = now.Add(time.Minute)
 	assert.Equal(t, now, due(), "after Policy.MinInterval")
 	publish(now, Reply{})
 
 	now = now.Add(time.Hour)
-	raise(Offline{Account: juliet, Stanza: message("m3")})
+	raise(offline("m3"))
 	publish(now, Reply{})
 }
 

@@ -27,16 +27,16 @@ func TestSinceIsFirstArrival(t *testing.T) {
 	}
 	t.Run("a retry includes a newer message", func(t *testing.T) {
 		a := asleep(t)
-		first := a.raiseLater(Offline{Account: juliet, Stanza: message("m1")})
+		first := a.raiseLater(offline("m1"))
 		a.begin()
-		a.raiseLater(Offline{Account: juliet, Stanza: message("m2")})
+		a.raiseLater(offline("m2"))
 		a.now = a.end(Reply{Missing: true}).RetryAt
 		assert.WithinDuration(t, first, a.begin().Since, 0)
 	})
 	t.Run("the session of the older message ends", func(t *testing.T) {
 		a := asleep(t)
 		first := a.raiseLater(StanzaQueued{Session: phoneSession, Stanza: message("m1")})
-		a.raiseLater(Offline{Account: juliet, Stanza: message("m2")})
+		a.raiseLater(offline("m2"))
 		a.raiseLater(SessionClose{Session: phoneSession})
 		assert.WithinDuration(t, first, a.begin().Since, 0)
 	})
@@ -45,7 +45,7 @@ func TestSinceIsFirstArrival(t *testing.T) {
 		laptop := SessionID{Account: juliet, ID: "laptop"}
 		a.raiseLater(SessionOpen{Session: laptop})
 		a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})
-		first := a.raiseLater(Offline{Account: juliet, Stanza: message("m1")})
+		first := a.raiseLater(offline("m1"))
 		a.raiseLater(StanzaQueued{Session: phoneSession, Stanza: incoming("c1")})
 		require.Equal(t, 1, a.begin().Count)
 		a.end(Reply{Missing: true})

@@ -784,11 +784,11 @@ func TestServicesOfWebPush(t *testing.T) {
 	w := &wishes.Wishes{Push2: &wishes.Push2{Matches: []wishes.Match{{Profile: wishes.MatchImportant}}}}
 	a := NewAccount(juliet, &p, []Registration{{Account: juliet, Key: k, Wishes: w}})
 
-	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	require.Len(t, a.Due(newYear, nil, nil), 1)
 	a.Begin(k, newYear, nil)
 	a.End(k, Reply{}, newYear, nil)
-	a.Handle(Offline{Account: juliet, Stanza: message("m2")}, Facts{Now: newYear}, nil)
+	a.Handle(offline("m2"), Facts{Now: newYear}, nil)
 	assert.WithinDuration(t, newYear.Add(20*time.Second), a.Next(), 0)
 }
 
@@ -914,7 +914,7 @@ func TestPendingAtOtherService(t *testing.T) {
 		down := &double.Publisher{Reply: refusing("wait", "resource-constraint")}
 		e := newEngine(t, Config{Publisher: down, Store: store})
 		handle(t, e, PushEnable{Session: phoneSession, Key: phone})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		time.Sleep(time.Second)
 		require.NoError(t, e.Close(t.Context()))
 
@@ -938,7 +938,7 @@ func TestPendingAtOtherService(t *testing.T) {
 		assert.Equal(t, []Reason{ReasonServiceNotAllowed}, drops)
 
 		e = newEngine(t, Config{Publisher: &up, Store: store})
-		handle(t, e, Offline{Account: juliet, Stanza: message("m2")})
+		handle(t, e, offline("m2"))
 		time.Sleep(time.Minute)
 		require.NoError(t, e.Close(t.Context()))
 		assert.Len(t, up.Published(), 1, "the registration was kept")

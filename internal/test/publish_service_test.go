@@ -502,7 +502,7 @@ func TestClosePausesBrokenService(t *testing.T) {
 		for _, n := range []string{"n1", "n2", "n3"} {
 			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node(n)})
 		}
-		handle(t, e, Offline{Account: juliet, Stanza: message("m1")})
+		handle(t, e, offline("m1"))
 		pass(time.Minute)
 		before := len(svc.Published())
 

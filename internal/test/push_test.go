@@ -473,7 +473,7 @@ func TestWithoutConstructor(t *testing.T) {
 	for _, e := range []*Engine{nil, new(Engine)} {
 		for name, f := range map[string]func() error{
 			"Handle": func() error {
-				_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
+				_, err := e.Handle(t.Context(), offline("m1"))
 				return err
 			},
 			"enable": func() error {

@@ -87,7 +87,7 @@ func TestRouterSendError(t *testing.T) {
 		})
 		handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
 			PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession})
-		_, err := e.Handle(t.Context(), Offline{Account: juliet, Stanza: message("m1")})
+		_, err := e.Handle(t.Context(), offline("m1"))
 		require.NoError(t, err)
 		pass(5 * time.Minute)
 		require.NotEmpty(t, details)

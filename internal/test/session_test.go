@@ -375,7 +375,7 @@ func TestRestartDelaysOnlyDelayed(t *testing.T) {
 			PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 			SessionOpen{Session: laptop},
 			SessionPresence{Session: laptop, DoNotDisturb: true},
-			Offline{Account: juliet, Stanza: message("before")},
+			offline("before"),
 			PushEnable{Session: SessionID{Account: juliet}, Key: tablet},
 		)
 		require.NoError(t, e.Close(t.Context()))
@@ -383,7 +383,7 @@ func TestRestartDelaysOnlyDelayed(t *testing.T) {
 		e = newEngine(t, Config{Publisher: &svc, Store: store})
 		e.Resumed()
 		pass(time.Second)
-		handle(t, e, Offline{Account: juliet, Stanza: message("after")})
+		handle(t, e, offline("after"))
 		pass(time.Second)
 		require.Len(t, svc.Published(), 1)
 		assert.Equal(t, tablet, svc.Published()[0].Key)
@@ -408,7 +408,7 @@ func TestRestartAtEndOfGrace(t *testing.T) {
 				PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 				SessionOpen{Session: laptop},
 				SessionActive{Session: laptop},
-				Offline{Account: juliet, Stanza: message("m1")},
+				offline("m1"),
 			)
 			require.NoError(t, e.Close(t.Context()))
 			pass(down)

@@ -627,7 +627,7 @@ func TestSnapshotOvertaking(t *testing.T) {
 	p := &Policy{MinInterval: -1}
 	k := node("n1")
 	a := NewAccount(juliet, p, registered("n1"))
-	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	_, ok := a.Begin(k, newYear, nil)
 	require.True(t, ok)
 
@@ -654,7 +654,7 @@ func TestSnapshotLongOutage(t *testing.T) {
 		return a.End(k, Reply{Missing: true}, now, nil).RetryAt.Sub(now)
 	}
 	a := NewAccount(juliet, p, registered("n1"))
-	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	fail(a, newYear)
 
 	now := newYear.Add(4 * time.Hour)
@@ -694,7 +694,7 @@ func TestSnapshotSinceOfEach(t *testing.T) {
 	now := newYear
 	arrive := func(id string) time.Time {
 		now = now.Add(time.Second)
-		a.Handle(Offline{Account: juliet, Stanza: message(id)}, Facts{Now: now}, nil)
+		a.Handle(offline(id), Facts{Now: now}, nil)
 		return now
 	}
 	first := arrive("m1")
@@ -717,7 +717,7 @@ func TestSnapshotUnreadableContent(t *testing.T) {
 		Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(sealKey)),
 	}}
 	a := NewAccount(juliet, nil, rs)
-	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
 
@@ -963,7 +963,7 @@ func restoredHandmade(t *testing.T, p *Policy, sections ...[]byte) *Account {
 func TestSnapshotOvertakenLongAgo(t *testing.T) {
 	const overtaken = 2
 	a := restoredHandmade(t, nil, snapshotSection(23, 1, overtaken, 1, 0))
-	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: newYear}, nil)
+	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	assert.Equal(t, []Key{node("n1")}, a.Due(newYear, nil, nil))
 }
 
