@@ -84,6 +84,7 @@ func TestStoreWithoutAbilities(t *testing.T) {
 	assert.ErrorIs(t, err, ErrNoLister)
 	_, err = e.Revive(t.Context(), Revival{Service: phone.Service})
 	assert.ErrorIs(t, err, ErrNoReviver)
+	assert.Equal(t, ResumeStatus{Done: true}, e.Resumed())
 	require.NoError(t, e.Close(t.Context()))
 }
 
@@ -160,6 +161,7 @@ func TestServicesAfterDisable(t *testing.T) {
 		}
 		time.Sleep(5 * time.Minute)
 		require.Greater(t, e.Services()[0].Waiting, 200)
+		assert.Equal(t, "user0@example.com", e.Waiting()[0].Account)
 		for i := range n {
 			user := SessionID{Account: fmt.Sprintf("user%d@example.com", i)}
 			handle(t, e, PushDisable{Session: user, Key: phone})

@@ -583,3 +583,17 @@ func TestCloseStoresHistory(t *testing.T) {
 		})
 	}
 }
+
+// The Keeper has failed for an hour, and the Engine rarely tries it. Close must
+// not wait for the next of these tries.
+func TestCloseRetriesKeeper(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := on()
+		store := double.NewStore(double.Failing(down, "Keep")).Full()
+		e := newEngine(t, Config{Publisher: accept, Store: store, Keep: KeepAll})
+		sleeping(t, e, juliet)
+		pass(time.Hour + 5*time.Second)
+		time.AfterFunc(time.Second/2, func() { down.Store(false) })
+		assert.NoError(t, closeWithin(t, e, 3*time.Second))
+	})
+}

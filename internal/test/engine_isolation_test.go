@@ -3,6 +3,7 @@ package test
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -241,14 +242,19 @@ func TestKeptFailsForLong(t *testing.T) {
 	}
 }
 
-// Close must report that it may have replaced a snapshot that it could not read.
+// Kept has never worked. Close replaces a snapshot that it could not read only
+// for an unsent notification, and reports the risk.
 func TestCloseReportsKeeper(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		store := double.NewStore(double.Hanging(nil, "Kept")).Full()
-		e := newEngine(t, Config{Publisher: unreachable, Store: store})
-		sleeping(t, e, juliet)
-		assert.ErrorContains(t, e.Close(t.Context()), "the Keeper has failed for 1 ")
-	})
+	for want, publisher := range []Publisher{accept, unreachable} {
+		synctest.Test(t, func(t *testing.T) {
+			memory := NewMemoryStore()
+			store := &double.Store{Store: memory, Before: double.Hanging(nil, "Kept")}
+			e := newEngine(t, Config{Publisher: publisher, Store: store.Full()})
+			sleeping(t, e, juliet)
+			assert.ErrorContains(t, e.Close(t.Context()), "the Keeper has failed for 1 ")
+			assert.Len(t, snapshots(t, memory), want)
+		})
+	}
 }
 
 // The service holds its replies to second messages back, so that many attempts
@@ -284,7 +290,7 @@ func TestReadyAttemptsBlockNobody(t *testing.T) {
 // also if it has to wait behind a message of its own account.
 func TestCallOvertakes(t *testing.T) {
 	for _, busy := range []string{"List", "Chat", "Unread"} {
-		for _, earlier := range []Event{ChatChanged{Account: juliet}, offline("m1")} {
+		for _, earlier := range []Event{Displayed{Account: juliet}, offline("m1")} {
 			synctest.Test(t, func(t *testing.T) {
 				var svc double.Publisher
 				var calls atomic.Int32
@@ -292,7 +298,8 @@ func TestCallOvertakes(t *testing.T) {
 				hooks := &double.Hooks{Before: slow}
 				store := double.NewStore(slow)
 				e := newEngine(t, Config{Publisher: &svc, Store: store, Chats: hooks, Unread: hooks})
-				keep(t, store, juliet, phone)
+				keep(t, store, juliet, Key{Service: "other.example.net"})
+				handle(t, e, SessionOpen{Session: phoneSession})
 				for _, account := range users(500) {
 					keep(t, store, account, phone)
 					go handle(t, e, Offline{Account: account, Stanza: message("m1")})
@@ -347,4 +354,27 @@ func TestHowOftenRegistrationsAreRead(t *testing.T) {
 			assert.Equal(t, want, reads)
 		})
 	}
+}
+
+// Three notifications have lent their slot during a hook. The first one gets no
+// reply. The others must stop waiting if their account is removed meanwhile, or
+// if the service counts as broken.
+func TestWaitAfterLendingEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: silent}
+		log := &lines{}
+		e := newEngine(t, Config{
+			Publisher: &svc, Unread: &double.Hooks{Before: double.Slow(time.Second)},
+			Policy: Policy{ServiceInFlight: 1, BreakAfter: 1}, Logger: slog.New(log),
+		})
+		raise(t, e, message("m1"), juliet, nurse, "romeo@example.com")
+		pass(10 * time.Second)
+		handle(t, e, AccountRemoved{Account: nurse})
+		pass(10 * time.Second)
+		assert.Equal(t, 1, e.Services()[0].Waiting)
+		pass(time.Minute)
+		assert.Contains(t, strings.Join(log.got, "\n"), "because the service answers nobody")
+		_ = closeWithin(t, e, 0)
+		pass(time.Minute)
+	})
 }

@@ -38,7 +38,10 @@ func TestStoreRemoveFails(t *testing.T) {
 					removed, _ := memory.Remove(ctx, account, node("n1"))
 					return removed, double.ErrDown
 				}
-				e := newEngine(t, Config{Publisher: accept, Store: store})
+				affected := 0
+				e := newEngine(t, Config{Publisher: accept, Store: store, Observer: &Observer{
+					Affected: func(string, time.Time, *Effects) { affected++ },
+				}})
 				handle(t, e, SessionOpen{Session: phoneSession})
 				for _, n := range []string{"n1", "n2", "n3"} {
 					handle(t, e, PushEnable{Session: phoneSession, Key: node(n)})
@@ -59,6 +62,7 @@ func TestStoreRemoveFails(t *testing.T) {
 				assert.Len(t, stored(t, memory, juliet), 2)
 				require.NoError(t, e.Refresh(t.Context(), juliet))
 				assert.Equal(t, ReasonNoRegistration, handle(t, e, Ping{Account: juliet}).Reason)
+				assert.Zero(t, affected, "Refresh has added them again")
 				keep(t, memory, juliet, node("n4")) // only the next try finds it
 				changes := append(d.Changes, Change{})
 				pass(time.Second)

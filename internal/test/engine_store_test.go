@@ -564,11 +564,12 @@ func TestWhenDeferredEventsAreRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		trouble     double.Hook
 		limit, want int
+		waits       bool // Handle waits, because a read may end soon
 	}{
-		"slow":             {double.Slow(20 * time.Second), 10, 600},
-		"fails":            {double.Failing(on()), 10, 10},
-		"hangs":            {double.Hanging(nil), 10, 10},
-		"hangs for longer": {double.Slow(time.Hour), 1000, 256},
+		"slow":      {double.Slow(20 * time.Second), 10, 600, true},
+		"fails":     {double.Failing(on()), 10, 10, false},
+		"times out": {double.Hanging(nil), 10, 10, true},
+		"hangs":     {double.Slow(time.Hour), 1000, 256, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			store := double.NewStore(except(nurse, c.trouble))
@@ -580,23 +581,29 @@ func TestWhenDeferredEventsAreRefused(t *testing.T) {
 				pass(20 * time.Second)
 			}
 			handle(t, e, Ping{Account: nurse})
+			var waiting atomic.Int32
 			for range 599 {
-				go e.Handle(t.Context(), Ping{Account: juliet})
+				go func() {
+					defer waiting.Add(-1)
+					waiting.Add(1)
+					_, _ = e.Handle(t.Context(), Ping{Account: juliet})
+				}()
 			}
 			synctest.Wait()
 			assert.Equal(t, c.want, e.Store().Deferred, name)
+			assert.Equal(t, c.waits, waiting.Load() > 0, name)
 			_ = closeWithin(t, e, 0)
 			pass(time.Hour)
 		})
 	}
 }
 
-// A second message arrives while the first one, which has waited for the Store,
-// waits for a hook. Its caller gets a Decision, without a second read.
+// A message has waited for the Store until a client enabled push, and now waits
+// for a hook. The caller of a second one gets its Decision without a read.
 func TestEventBehindDeferredEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reads, told atomic.Int32
-		store := double.NewStore(counting(&reads, "List", nil))
+		store := double.NewStore(counting(&reads, "List", double.Failing(on(), "List")))
 		keep(t, store, juliet, phone)
 		decided := func(uint64, time.Time, Event, *Decision, time.Duration) {
 			time.Sleep(time.Millisecond)
@@ -604,11 +611,12 @@ func TestEventBehindDeferredEvent(t *testing.T) {
 		}
 		e := newEngine(t, Config{Publisher: accept, Store: store,
 			Veto: lateVeto(time.Second, ""), Observer: &Observer{Decided: decided}})
-		go handle(t, e, offline("m1"))
+		handle(t, e, offline("m1"))
+		go handle(t, e, PushEnable{Session: phoneSession, Key: phone})
 		synctest.Wait()
 		d := handle(t, e, offline("m2"))
 		assert.True(t, d.Notifies())
-		assert.EqualValues(t, 2, told.Load(), "Handle has not waited for the Observer")
+		assert.EqualValues(t, 3, told.Load(), "Handle has not waited for the Observer")
 		pass(time.Minute)
 		assert.EqualValues(t, 1, reads.Load())
 		closeAtOnce(t, e)
@@ -632,4 +640,18 @@ func TestRemovalOfDeferredAccount(t *testing.T) {
 			_ = closeWithin(t, e, 0)
 		})
 	}
+}
+
+// Neither logouts nor the operator add reads to those of a failing Store.
+func TestFailingStoreIsSpared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(double.Failing(on()))})
+		s := SessionID{Account: nurse, ID: "s"}
+		handle(t, e, offline("m1"), SessionOpen{Session: s, Client: "c"}, SessionClose{Session: s})
+		_, err := e.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		synctest.Wait()
+		assert.Equal(t, 1, e.Store().Fails)
+		_ = closeWithin(t, e, 0)
+	})
 }

@@ -362,3 +362,14 @@ func TestStrictHookTimeout(t *testing.T) {
 		})
 	}
 }
+
+// Strict remembers a limited number of sessions. It must not call the others
+// closed.
+func TestStrictForgetsSessions(t *testing.T) {
+	e := newEngine(t, Config{Publisher: accept, Strict: true})
+	for i := range 1025 {
+		_, _ = e.Handle(t.Context(), SessionOpen{Session: SessionID{Account: juliet, ID: fmt.Sprint(i)}})
+	}
+	handle(t, e, RoomMessage{Account: juliet, Joined: []string{"1023"}, Stanza: message("r1")})
+	require.NoError(t, e.Close(t.Context()))
+}

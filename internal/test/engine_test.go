@@ -798,3 +798,16 @@ func TestIdleAccountsAreForgotten(t *testing.T) {
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
+
+// An account that stays in memory forgets its old stanzas without any event.
+func TestSleepingAccountIsPruned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEngine(t, Config{Publisher: accept})
+		sleeping(t, e, juliet)
+		assert.Equal(t, 1, parts(e)["remembered"])
+		pass(7 * 24 * time.Hour)
+		assert.Zero(t, parts(e)["remembered"])
+		assert.Equal(t, 1, parts(e)["sessions"])
+		closeAtOnce(t, e)
+	})
+}

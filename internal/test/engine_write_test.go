@@ -752,18 +752,65 @@ func TestRemovalAfterClockWasSetBack(t *testing.T) {
 	}
 }
 
-// A client disables push before the Store has confirmed its request to enable
-// it. The phone must be silent while the Store removes it.
+// A client disables push before a slow Store has begun to enable it. Both must
+// succeed, and the phone must be silent while the Store does other work.
 func TestDisableDuringEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := double.NewStore(double.Slow(2 * time.Second))
-		e := newEngine(t, Config{Publisher: accept, Store: store})
-		go handle(t, e, PushEnable{Session: phoneSession, Key: phone})
-		pass(time.Second)
-		go handle(t, e, PushDisable{Session: phoneSession, Key: phone})
-		pass(2 * time.Second)
-		assert.Equal(t, ReasonNoRegistration, handle(t, e, offline("m1")).Reason)
+		e := newEngine(t, Config{Publisher: accept, Store: store, MaxDeferred: 1})
+		s := SessionID{Account: juliet}
+		for _, ev := range []Event{
+			PushEnable{Session: s, Key: node("tablet")}, PushEnable{Session: s, Key: phone},
+			PushEnable{Session: s, Key: node("laptop")},
+			PushDisable{Session: s, Key: node("unknown")}, PushDisable{Session: s, Key: phone},
+		} {
+			go handle(t, e, ev)
+			synctest.Wait()
+		}
+		pass(5 * time.Second)
+		assert.Len(t, handle(t, e, offline("m1")).Verdicts, 1)
 		pass(time.Minute)
 		closeAtOnce(t, e)
 	})
+}
+
+// A removal has failed, and the phone enables push through another process. The
+// Engine must neither remove it without a read, nor ignore a second removal.
+func TestFailedRemovalIsRepeated(t *testing.T) {
+	for removals, want := range map[int]int{1: 1, 2: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			down, unreadable := on(), on()
+			memory := NewMemoryStore()
+			inner := &double.Store{Store: memory, Before: double.Failing(unreadable, "List")}
+			store := &double.Store{Store: inner, Before: double.Failing(down, "Remove")}
+			e := newEngine(t, Config{Publisher: accept, Store: store})
+			for i := range removals {
+				_, err := e.Handle(t.Context(), PushDisable{Session: phoneSession, Key: phone})
+				require.ErrorIs(t, err, ErrStore)
+				pass(time.Millisecond)
+				if i == 0 {
+					r := Registration{Account: juliet, Key: phone, Enabled: time.Now()}
+					_, err = memory.Enable(t.Context(), r, 0)
+					require.NoError(t, err)
+				}
+			}
+			down.Store(false)
+			pass(time.Minute)
+			unreadable.Store(false)
+			pass(time.Minute)
+			assert.Len(t, stored(t, memory, juliet), want)
+			closeAtOnce(t, e)
+		})
+	}
+}
+
+// A client can still disable a push service that is no longer allowed.
+func TestDisableServiceThatIsNotAllowed(t *testing.T) {
+	store := NewMemoryStore()
+	keep(t, store, juliet, phone)
+	e := newEngine(t,
+		Config{Publisher: accept, Store: store, Policy: Policy{AllowedServices: "example.org"}})
+	handle(t, e, PushDisable{Session: phoneSession, Key: phone})
+	assert.Empty(t, stored(t, store, juliet))
+	require.NoError(t, e.Close(t.Context()))
 }

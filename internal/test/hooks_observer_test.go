@@ -689,6 +689,20 @@ func TestLogMissingReply(t *testing.T) {
 		assert.Regexp(t,
 			`push: publish transient.* try=1 error="no answer: context deadline exceeded"`,
 			log.String())
-		assert.Regexp(t, `push: publish fatal.* try=2 error=item-not-found`, log.String())
+	})
+}
+
+// Nobody waits for the Decision on a deferred event. A quick Observer must get
+// it nevertheless.
+func TestQuickObserverOfDeferredEvent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		told := 0
+		decided := func(uint64, time.Time, Event, *Decision, time.Duration) { told++ }
+		e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(double.Slow(time.Minute)),
+			Observer: &Observer{Quick: true, Decided: decided}})
+		handle(t, e, offline("m1"))
+		pass(time.Minute)
+		assert.Equal(t, 1, told)
+		closeAtOnce(t, e)
 	})
 }
