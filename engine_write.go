@@ -198,8 +198,7 @@ func (e *Engine) resetHealth(en *entry, k Key, before []Registration) {
 	// If the Store did not know that the registration was disabled, it has not
 	// reset the counters.
 	stored := before[i].Health
-	hasErrors := stored.Errors != 0 || stored.Refusals != 0 || !stored.Failing.IsZero()
-	if !hasErrors || !stored.Disabled.IsZero() {
+	if !stored.Disabled.IsZero() {
 		return
 	}
 	u := Update{Errors: -stored.Errors, Refusals: -stored.Refusals}
