@@ -754,3 +754,46 @@ func TestUnsentPublishesBreakNoService(t *testing.T) {
 		})
 	}
 }
+
+// oneAccount implements Accounts, for a test that orders all its uses.
+type oneAccount struct{ *Account }
+
+func (a oneAccount) Begin(_ context.Context, _ string, k Key, began func(Notification, time.Time)) {
+	n, _ := a.Account.Begin(k, time.Now(), nil)
+	began(n, time.Now())
+}
+
+func (a oneAccount) View(_ string, f func(*Account, time.Time)) { f(a.Account, time.Now()) }
+
+func (a oneAccount) End(_ string, k Key, reply Reply, ended func(*Account, Result, time.Time)) {
+	ended(a.Account, a.Account.End(k, reply, time.Now(), nil), time.Now())
+}
+
+// A cluster uses a Dispatcher without an Engine. Wait and Stop must wait for
+// the reports, and Stop must end the publish in flight.
+func TestDispatcherAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reports, advice atomic.Int32
+		slow := double.Slow(time.Second)
+		hooks := &double.Hooks{
+			Before: counting(&reports, "Observer", counting(&advice, "ResumeTimeout", slow)),
+		}
+		a := oneAccount{NewAccount(juliet, nil, registered("phone"))}
+		d, err := NewDispatcher(Config{
+			Host: "example.com", Publisher: silent, Resumption: hooks, Observer: hooks.Observer(false),
+		}, a)
+		require.NoError(t, err)
+		began := time.Now()
+		d.Advise(Advice{Session: phoneSession})
+		d.Wait(t.Context(), juliet)
+		assert.EqualValues(t, 1, advice.Load())
+		assert.Equal(t, time.Second, time.Since(began))
+
+		a.Handle(offline("m1"), Facts{Now: time.Now()}, nil)
+		d.Update(a.Account, a.Due(time.Now(), nil, nil)[0], time.Now())
+		synctest.Wait()
+		d.Stop(t.Context())
+		assert.EqualValues(t, 2, reports.Load(), "want Sent and Replied")
+		assert.Equal(t, 3*time.Second, time.Since(began))
+	})
+}

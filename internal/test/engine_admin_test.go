@@ -38,29 +38,21 @@ func TestEngineDisabled(t *testing.T) {
 		store := NewMemoryStore()
 		cfg := Config{Host: "example.com", Store: store,
 			Publisher: PublisherFunc(func(_ context.Context, n *Notification) error {
-				if n.Node == "good" {
+				if n.Account == "good@example.com" {
 					return nil
 				}
 				return &ReplyError{Type: "cancel", Condition: "item-not-found"}
 			})}
-		e, err := New(cfg)
-		require.NoError(t, err)
-		for _, node := range []string{"a", "good", "b"} {
-			account := node + "@example.com"
-			for _, ev := range []Event{
-				PushEnable{Session: SessionID{Account: account}, Key: Key{Service: "push.example.net", Node: node}},
-				Offline{Account: account, Stanza: Stanza{ID: "m", Class: ClassImportant}},
-			} {
-				_, err := e.Handle(t.Context(), ev)
-				require.NoError(t, err)
-			}
+		e := newEngine(t, cfg)
+		for _, name := range []string{"a", "good", "b"} {
+			raise(t, e, message("m1"), name+"@example.com")
 			time.Sleep(time.Minute)
 		}
 		for range 2 {
 			rs, err := e.Disabled(t.Context(), 10)
 			require.NoError(t, err)
 			require.Len(t, rs, 2)
-			assert.Equal(t, "b", rs[0].Node)
+			assert.Equal(t, "b@example.com", rs[0].Account)
 			assert.Equal(t, "item-not-found", rs[1].Health.Cause)
 			rs, err = e.Disabled(t.Context(), 1)
 			require.NoError(t, err)
@@ -69,8 +61,7 @@ func TestEngineDisabled(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, RegistrationCounts{Enabled: 1, Disabled: 2}, c)
 			require.NoError(t, e.Close(t.Context()))
-			e, err = New(cfg)
-			require.NoError(t, err)
+			e = newEngine(t, cfg)
 		}
 		require.NoError(t, e.Close(t.Context()))
 	})
@@ -440,6 +431,7 @@ func TestProbeSeesAllParts(t *testing.T) {
 			assert.Contains(t, parts(e), part)
 		}
 		_ = closeWithin(t, e, 0)
+		assert.Zero(t, parts(e)["scheduled"])
 		pass(2 * time.Hour)
 	})
 }

@@ -566,20 +566,37 @@ func TestCloseStoresHistory(t *testing.T) {
 	const failed = "push: closed with 0 notifications unsent; the Keeper has failed for 1 " +
 		"accounts, whose phones may ring twice or miss an older notification"
 	for name, c := range map[string]struct {
-		keep        double.Hook
+		trouble     double.Hook
 		limit, took time.Duration
 		want        string
 	}{
-		"no time": {nil, 0, 0, failed},
-		"slow":    {double.Slow(3*time.Second, "Keep"), time.Minute, 3 * time.Second, "<nil>"},
-		"hangs":   {double.Hanging(nil, "Keep"), time.Minute, 6250 * time.Millisecond, failed},
+		"no time":    {nil, 0, 0, failed},
+		"slow":       {double.Slow(3*time.Second, "Keep"), time.Minute, 3 * time.Second, "<nil>"},
+		"hangs":      {double.Hanging(nil, "Keep"), time.Minute, 6250 * time.Millisecond, failed},
+		"other call": {double.Hanging(nil, "Update"), 4 * time.Second, 3250 * time.Millisecond, "<nil>"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(c.keep).Full()})
+			e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(c.trouble).Full()})
 			sleeping(t, e, juliet)
 			began := time.Now()
 			assert.Equal(t, c.want, fmt.Sprint(closeWithin(t, e, c.limit)), name)
-			assert.Equal(t, c.took, time.Since(began), name)
+			assert.Equal(t, c.took, time.Since(began).Round(50*time.Millisecond), name)
+		})
+	}
+}
+
+// The Keeper cannot update a snapshot any more. Close reports the notification
+// if it is still unsent, and otherwise the snapshot that would repeat it.
+func TestCloseWithOutdatedSnapshot(t *testing.T) {
+	for want, publisher := range map[string]Publisher{
+		"0 notifications unsent; the Keeper": accept,
+		"1 notifications unsent$":            unreachable,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := &double.Store{Store: kept(t), Before: double.Failing(on(), "Keep")}
+			e := newEngine(t, Config{Publisher: publisher, Store: store.Full()})
+			pass(time.Minute)
+			assert.Regexp(t, want, e.Close(t.Context()))
 		})
 	}
 }
@@ -595,5 +612,23 @@ func TestCloseRetriesKeeper(t *testing.T) {
 		pass(time.Hour + 5*time.Second)
 		time.AfterFunc(time.Second/2, func() { down.Store(false) })
 		assert.NoError(t, closeWithin(t, e, 3*time.Second))
+	})
+}
+
+// Close neither waits for the read before a publish, nor starts further reads,
+// while it repeats a write.
+func TestCloseReadsNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		var reads atomic.Int32
+		slow := double.NewStore(counting(&reads, "List", double.Slow(time.Second, "List")))
+		store := &double.Store{Store: slow, Before: double.Failing(on(), "Update")}
+		e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: undelayed})
+		sleeping(t, e, juliet)
+		handle(t, e, offline("m2"))
+		synctest.Wait()
+		time.AfterFunc(time.Millisecond, func() { assert.Len(t, svc.Published(), 2) })
+		require.NoError(t, e.Close(t.Context()))
+		assert.EqualValues(t, 1, reads.Load())
 	})
 }

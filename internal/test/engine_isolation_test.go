@@ -2,8 +2,8 @@ package test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -45,6 +45,7 @@ func TestSlowHookLendsSlot(t *testing.T) {
 		}}
 		e := newEngine(t, Config{
 			Publisher: &svc, Policy: Policy{ServiceInFlight: 2},
+			Subscriptions: new(double.Hooks), Veto: veto{},
 			Unread: unread(func(account string) (int, error) {
 				if account != juliet {
 					time.Sleep(4 * time.Second)
@@ -372,9 +373,26 @@ func TestWaitAfterLendingEnds(t *testing.T) {
 		handle(t, e, AccountRemoved{Account: nurse})
 		pass(10 * time.Second)
 		assert.Equal(t, 1, e.Services()[0].Waiting)
+		assert.NotContains(t, fmt.Sprint(log.got), "answers nobody")
 		pass(time.Minute)
-		assert.Contains(t, strings.Join(log.got, "\n"), "because the service answers nobody")
+		assert.Contains(t, fmt.Sprint(log.got), "no answer: not sent, because the service answers nobody")
 		_ = closeWithin(t, e, 0)
 		pass(time.Minute)
+	})
+}
+
+// The read before a publish fails. It is not repeated while the notification
+// waits for its turn or for the reply.
+func TestFailedRereadIsNotRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(double.Failing(on(), "List"))
+		e := newEngine(t, Config{
+			Publisher: acceptAfter(10 * time.Second), Store: store, Policy: Policy{ServiceInFlight: 1},
+		})
+		sleeping(t, e, juliet, nurse)
+		handle(t, e, offline("m2"), Offline{Account: nurse, Stanza: message("m2")})
+		pass(time.Minute)
+		assert.Equal(t, 2, e.Store().Fails)
+		closeAtOnce(t, e)
 	})
 }

@@ -393,3 +393,15 @@ func TestKeptIsSlow(t *testing.T) {
 		closeAtOnce(t, e)
 	})
 }
+
+// The Store's cache answers at once, but the Keeper is slow. An event has to
+// wait for the snapshot, or the phone would ring twice.
+func TestCacheWaitsForKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := kept(t)
+		slow := &double.Store{Store: memory, Before: double.Slow(time.Second, "Kept")}
+		e := newEngine(t, Config{Publisher: accept, Store: double.Cached(slow.Full(), memory.Cached)})
+		assert.Equal(t, ReasonSeen, handle(t, e, offline("kept")).Verdicts[0].Reason)
+		closeAtOnce(t, e)
+	})
+}

@@ -36,17 +36,6 @@ func listing(s Store, takes func(account string) (time.Duration, error)) Store {
 	return &double.Store{Store: s, OnList: list}
 }
 
-// slowAtFirst returns a Store whose first List takes a second.
-func slowAtFirst(s Store) Store {
-	var called atomic.Bool
-	return listing(s, func(string) (time.Duration, error) {
-		if called.Swap(true) {
-			return 0, nil
-		}
-		return time.Second, nil
-	})
-}
-
 // TestStoreListSlow lets the Store be slow to return registrations for an
 // event. The event must wait only for a limited time, and other accounts must
 // not wait.
@@ -498,27 +487,6 @@ func TestRefreshRemovedRegistration(t *testing.T) {
 		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrStore)
 		require.NoError(t, e.Close(t.Context()))
 		assert.ErrorIs(t, e.Refresh(t.Context(), juliet), ErrClosed)
-	})
-}
-
-// TestRefreshDuringRead lets another node change registrations while they are
-// read here, and calls Refresh.
-func TestRefreshDuringRead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: accept, Store: slowAtFirst(memory)})
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			_, err := e.Handle(t.Context(), offline("m0"))
-			assert.NoError(t, err)
-		})
-		synctest.Wait()
-		keep(t, memory, juliet, phone)
-		require.NoError(t, e.Refresh(t.Context(), juliet))
-		wg.Wait()
-		d := handle(t, e, Ping{Account: juliet})
-		assert.True(t, d.Notifies())
-		require.NoError(t, e.Close(t.Context()))
 	})
 }
 

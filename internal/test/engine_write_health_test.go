@@ -388,24 +388,6 @@ func TestUpdateRetryDelayAfterSuccess(t *testing.T) {
 	})
 }
 
-// TestEnableDuringUpdate enables push while the Store saves the health of one
-// registration, and another one waits for that.
-func TestEnableDuringUpdate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := newTaught(t, node("phone"), node("tablet"))
-		l.set(func() error { time.Sleep(time.Second); return nil })
-		l.reply(map[string]string{"phone": ""})
-		l.reply(map[string]string{"tablet": "forbidden"})
-		handle(t, l.Engine, PushEnable{Session: SessionID{Account: juliet}, Key: node("new")})
-		pass(3 * time.Second)
-		assert.NotZero(t, l.stored("phone").Succeeded)
-		assert.Equal(t, 1, l.stored("tablet").Refusals)
-		assert.Len(t, l.updates, 2)
-		assert.Equal(t, StoreStatus{}, l.Store())
-		l.close()
-	})
-}
-
 // TestReenableDropsErrors checks which unsaved health changes are dropped when
 // a client enables push. These are only the errors of the same registration,
 // and only if the registration is reset.

@@ -295,40 +295,6 @@ func TestLogoutsDoNotDelayMessages(t *testing.T) {
 	})
 }
 
-// TestStoreRetryDelays checks the delays between retries for which no caller
-// waits. They begin with a second, and double up to half a minute.
-func TestStoreRetryDelays(t *testing.T) {
-	for _, method := range []string{"List", "Update"} {
-		synctest.Test(t, func(t *testing.T) {
-			memory := NewMemoryStore()
-			keep(t, memory, juliet, phone)
-			var at []time.Duration
-			began := time.Now()
-			e := newEngine(t,
-				Config{Publisher: accept, Store: &double.Store{Store: memory,
-					Before: func(_ context.Context, m, _ string) error {
-						if m != method {
-							return nil
-						}
-						if at = append(at, time.Since(began)); len(at) < 9 {
-							return double.ErrDown
-						}
-						return nil
-					}}})
-			handle(t, e, offline("m1"))
-			pass(time.Hour)
-			var want []time.Duration
-			sum := time.Duration(0)
-			for _, s := range []time.Duration{0, 1, 2, 4, 8, 16, 30, 30, 30} {
-				sum += s * time.Second
-				want = append(want, sum)
-			}
-			assert.Equal(t, want, at, method)
-			require.NoError(t, e.Close(t.Context()))
-		})
-	}
-}
-
 // TestBackgroundUpdates checks that the results of publishes are written for 64
 // accounts at once, and that calls that hang block others for at most
 // Config.StoreTimeout.

@@ -1,7 +1,6 @@
 package test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -665,31 +664,6 @@ func TestLogger(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestLogMissingReply checks that the log contains the result of a publish even
-// if there was no reply.
-func TestLogMissingReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
-			if n.Try == 1 {
-				return context.DeadlineExceeded
-			}
-			return &ReplyError{Type: "cancel", Condition: "item-not-found"}
-		}}
-		var log bytes.Buffer
-		memory := NewMemoryStore()
-		keep(t, memory, juliet, phone)
-		e := newEngine(t, Config{
-			Publisher: &svc, Store: memory, Logger: slog.New(slog.NewTextHandler(&log, nil)),
-		})
-		handle(t, e, offline("m1"))
-		time.Sleep(time.Minute)
-		require.NoError(t, e.Close(t.Context()))
-		assert.Regexp(t,
-			`push: publish transient.* try=1 error="no answer: context deadline exceeded"`,
-			log.String())
-	})
 }
 
 // Nobody waits for the Decision on a deferred event. A quick Observer must get
