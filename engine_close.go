@@ -247,7 +247,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 			if !l.nextWrite.IsZero() { // otherwise no write has failed
 				l.nextWrite = now
 			}
-			if len(l.deferred) > 0 && !l.running { // otherwise they are already being read
+			if l.pausesReads() {
 				l.nextRead = now
 			}
 		}
