@@ -2,7 +2,6 @@ package test
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"sync/atomic"
 	"testing"
@@ -233,7 +232,7 @@ func TestKeptFailsForLong(t *testing.T) {
 			pass(time.Minute)
 			assert.Equal(t, []string{nurse}, snapshots(t, store))
 			if sent := svc.Take(); isRemoved {
-				assert.Contains(t, log.got, "INFO notification dropped juliet node=phone "+
+				assert.Contains(t, log.String(), "INFO notification dropped juliet node=phone "+
 					"class=important stanzas=1 reason="+ReasonRemoved.String())
 			} else if assert.Len(t, sent, 1) {
 				assert.Equal(t, 2, sent[0].Unread)
@@ -373,9 +372,9 @@ func TestWaitAfterLendingEnds(t *testing.T) {
 		handle(t, e, AccountRemoved{Account: nurse})
 		pass(10 * time.Second)
 		assert.Equal(t, 1, e.Services()[0].Waiting)
-		assert.NotContains(t, fmt.Sprint(log.got), "answers nobody")
+		assert.NotContains(t, log.String(), "answers nobody")
 		pass(time.Minute)
-		assert.Contains(t, fmt.Sprint(log.got), "no answer: not sent, because the service answers nobody")
+		assert.Contains(t, log.String(), "no answer: not sent, because the service answers nobody")
 		_ = closeWithin(t, e, 0)
 		pass(time.Minute)
 	})

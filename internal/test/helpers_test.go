@@ -254,6 +254,12 @@ func (l *lines) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
+func (l *lines) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Join(l.got, "\n")
+}
+
 // lockedBuffer is a bytes.Buffer for concurrent use.
 type lockedBuffer struct {
 	mu sync.Mutex
