@@ -268,20 +268,19 @@ func (e *Engine) selectHistories() {
 func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) bool {
 	ctx, stop := context.WithTimeout(ctx, limit)
 	defer stop()
-	for en := range e.accounts {
-		if l := en.storeQueue; l != nil { // try again after earlier errors
-			l.nextWrite = time.Time{}
-			l.writeFails = 0
-		}
-	}
-	for {
+	for pass := 1; ; pass++ {
 		began := time.Now()
 		isDone := true
 		for en := range e.accounts {
-			if en.stored.isDue || e.mustUpdateSnapshot(en) {
-				isDone = false
-				e.updateSnapshot(en)
+			if !en.stored.isDue && !e.mustUpdateSnapshot(en) {
+				continue
 			}
+			isDone = false
+			if l := en.storeQueue; l != nil && pass == 1 { // try again after earlier errors
+				l.nextWrite = time.Time{}
+				l.writeFails = 0
+			}
+			e.updateSnapshot(en)
 		}
 		if isDone {
 			return true
