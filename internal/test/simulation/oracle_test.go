@@ -22,6 +22,9 @@ const (
 	callTime = time.Second
 	// ackTimeout is how long a connected client may take to acknowledge.
 	ackTimeout = 30 * time.Second
+	// rememberFor is how long the messages of an account without a session are
+	// remembered.
+	rememberFor = 10 * time.Minute
 	// ignoredDelay is the delay by devices that a push service ignores.
 	ignoredDelay = 2 * time.Second
 
@@ -146,7 +149,9 @@ func (u *user) stopped(e *ending) {
 	case e.err != nil && (inTrouble || !u.keeper):
 		lost.since = 0
 	}
-	lost.history = lost.since == 0 || !u.keeper || e.killed && u.keep != push.KeepAll
+	// During an outage, a cluster does not learn of the restored sessions.
+	isForgotten := uncovered(e.to, e.to+rememberFor, []spans{u.outages}) == 0
+	lost.history = lost.since == 0 || !u.keeper || e.killed && u.keep != push.KeepAll || isForgotten
 	u.restarted(lost)
 }
 
