@@ -350,7 +350,7 @@ func (u *user) nap(c *client) {
 	if !c.cut {
 		return
 	}
-	progress := u.now()
+	progress := u.now() + time.Minute // rings before the app wakes are no repetitions
 	for range 6 {
 		u.sleep(time.Minute)
 		u.resume(c)
