@@ -8,7 +8,7 @@ require (
 	github.com/nats-io/nats.go v1.55.0
 	github.com/nats-io/nkeys v0.4.16
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261228065804-db232b62716f
+	github.com/xmpp-push/push v0.0.0-20261228095343-c6a4c10e7f8a
 )
 
 require (

@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261228065804-db232b62716f
+require github.com/xmpp-push/push v0.0.0-20261228095343-c6a4c10e7f8a
 
 require (
 	golang.org/x/crypto v0.58.0 // indirect
