@@ -8,8 +8,8 @@ require (
 	github.com/kkyr/fig v0.2.0
 	github.com/ortuman/jackal v0.64.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261228071112-d15a3b641493
-	github.com/xmpp-push/push/store/sql v0.0.0-20261228071112-d15a3b641493
+	github.com/xmpp-push/push v0.0.0-20261228095347-ec371a82dffc
+	github.com/xmpp-push/push/store/sql v0.0.0-20261228095347-ec371a82dffc
 	golang.org/x/net v0.61.0
 	google.golang.org/grpc v1.38.0
 	mellium.im/xmlstream v0.15.4
