@@ -632,3 +632,18 @@ func TestCloseReadsNothing(t *testing.T) {
 		assert.EqualValues(t, 1, reads.Load())
 	})
 }
+
+// A restored notification waits for a read that has failed for minutes. Close
+// repeats that read, so that it can send the notification.
+func TestCloseReadsRestoredAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		down := on()
+		store := &double.Store{Store: kept(t), Before: double.Failing(down, "List")}
+		e := newEngine(t, Config{Publisher: &svc, Store: store.Full()})
+		pass(5*time.Minute + 5*time.Second)
+		down.Store(false)
+		require.NoError(t, e.Close(t.Context()))
+		assert.Len(t, svc.Published(), 1)
+	})
+}
