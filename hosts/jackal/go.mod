@@ -3,14 +3,14 @@ module github.com/xmpp-push/push/hosts/jackal
 go 1.26.0
 
 require (
-	github.com/go-kit/log v0.2.0
+	github.com/go-kit/log v0.2.1
 	github.com/jackal-xmpp/stravaganza v1.5.0
 	github.com/kkyr/fig v0.2.0
 	github.com/ortuman/jackal v0.64.0
 	github.com/stretchr/testify v1.12.1
 	github.com/xmpp-push/push v0.0.0-20261228095347-ec371a82dffc
 	github.com/xmpp-push/push/store/sql v0.0.0-20261228095347-ec371a82dffc
-	golang.org/x/net v0.61.0
+	golang.org/x/net v0.65.0
 	google.golang.org/grpc v1.38.0
 	mellium.im/xmlstream v0.15.4
 )
@@ -60,10 +60,10 @@ require (
 	go.uber.org/multierr v1.6.0 // indirect
 	go.uber.org/zap v1.17.0 // indirect
 	go.yaml.in/yaml/v3 v3.0.6 // indirect
-	golang.org/x/crypto v0.58.0 // indirect
-	golang.org/x/exp v0.0.0-20220303212507-bbda1eaf7a17 // indirect
-	golang.org/x/sys v0.49.0 // indirect
-	golang.org/x/text v0.43.0 // indirect
+	golang.org/x/crypto v0.61.0 // indirect
+	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f // indirect
+	golang.org/x/sys v0.51.0 // indirect
+	golang.org/x/text v0.45.0 // indirect
 	golang.org/x/time v0.0.0-20210220033141-f8bda1e9f3ba // indirect
 	google.golang.org/genproto v0.0.0-20210602131652-f16073e35f0c // indirect
 	google.golang.org/protobuf v1.28.0 // indirect
@@ -71,8 +71,8 @@ require (
 	mellium.im/reader v0.1.0 // indirect
 	mellium.im/sasl v0.3.2 // indirect
 	mellium.im/xmpp v0.23.0 // indirect
-	modernc.org/libc v1.79.0 // indirect
+	modernc.org/libc v1.80.1 // indirect
 	modernc.org/mathutil v1.7.1 // indirect
 	modernc.org/memory v1.12.1 // indirect
-	modernc.org/sqlite v1.61.1 // indirect
+	modernc.org/sqlite v1.64.0 // indirect
 )

@@ -3,11 +3,11 @@ module github.com/xmpp-push/push/internal/release
 go 1.26.0
 
 require (
-	golang.org/x/mod v0.42.0
-	golang.org/x/tools v0.52.1-0.20261106145633-d407941a339a
+	golang.org/x/mod v0.44.0
+	golang.org/x/tools v0.54.0
 )
 
 require (
-	golang.org/x/exp v0.0.0-20261113113407-e3970619a1a4
-	golang.org/x/sync v0.24.0 // indirect
+	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f
+	golang.org/x/sync v0.25.0 // indirect
 )
