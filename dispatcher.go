@@ -56,10 +56,14 @@ type Dispatcher struct {
 	// before the Publisher can be slow.
 	maxLent int
 
-	// sendCtx is the context for calls of the Publisher and its hooks. It ends
-	// when no more notifications are sent.
+	// sendCtx is the context for the hooks of a publish. It ends when no more
+	// publishes may begin.
 	sendCtx     context.Context
 	stopSending context.CancelFunc
+	// replyCtx is the context for calls of the Publisher, and the parent of
+	// sendCtx. It ends when nobody waits for replies any more.
+	replyCtx        context.Context
+	cancelPublishes context.CancelFunc
 	// refusesDelays is set if a delayed notification would be lost.
 	refusesDelays atomic.Bool
 	// sendFailed is set when the Publisher has returned without a reply before
@@ -74,6 +78,9 @@ type Dispatcher struct {
 	mu      sync.Mutex
 	queues  names.Map[*serviceQueue] // by the name of the push service
 	sweeper *time.Timer              // calls sweep
+	// canceled counts the publishes that have returned without a reply since
+	// the end of replyCtx.
+	canceled int
 }
 
 // Accounts is only for a cluster. It gives a [Dispatcher] access to the
@@ -112,7 +119,8 @@ func NewDispatcher(cfg Config, accounts Accounts) (*Dispatcher, error) {
 
 func newDispatcher(h *hostCode) *Dispatcher {
 	d := &Dispatcher{hostCode: h}
-	d.sendCtx, d.stopSending = context.WithCancel(h.ctx)
+	d.replyCtx, d.cancelPublishes = context.WithCancel(h.ctx)
+	d.sendCtx, d.stopSending = context.WithCancel(d.replyCtx)
 	for _, hook := range []any{h.cfg.Unread, h.cfg.Subscriptions, h.cfg.Veto} {
 		if hook != nil {
 			d.maxLent += hostcall.Slots
@@ -409,7 +417,7 @@ func (d *Dispatcher) run(a *attempt) {
 
 func (a *attempt) key() Key { return Key{Service: a.queue.name, Node: a.Node} }
 
-// isCanceled reports whether nobody waits for the reply any more.
+// isCanceled reports whether the attempt is overtaken, or the Dispatcher stops.
 func (a *attempt) isCanceled() bool { return a.overtaken.IsSet() || a.d.sendCtx.Err() != nil }
 
 // begin is the function for Accounts.Begin.
@@ -481,7 +489,7 @@ func (d *Dispatcher) send(a *attempt) (reply Reply) {
 		}
 		return nil
 	}
-	err := d.hooks.publisher.Run(d.sendCtx, &a.call, a.Account, d.policy.ReplyTimeout, publish, a)
+	err := d.hooks.publisher.Run(d.replyCtx, &a.call, a.Account, d.policy.ReplyTimeout, publish, a)
 	if err != nil {
 		d.sendFailed.Store(true)
 		return Reply{Missing: true, Detail: words.Cut(err.Error(), maxDetail)}
@@ -538,6 +546,9 @@ func (d *Dispatcher) finish(a *attempt, reply Reply, result sendqueue.Result) {
 		d.ops.add(1) // see Overrun
 		q.hanging--
 		stopTimer(a.expiry)
+	}
+	if a.sending && reply.Missing && d.replyCtx.Err() != nil {
+		d.canceled++
 	}
 	d.freeSlot(a, reply, result)
 	delete(q.attempts, a.Device)
@@ -645,7 +656,7 @@ func (d *Dispatcher) vetoPublish(ctx context.Context, n *Notification) Reply {
 // it waits for their results to be recorded, and for the pending calls of the
 // Observer, Resumption and the Logger. It does not wait for calls that hang.
 func (d *Dispatcher) Stop(ctx context.Context) {
-	d.stopSending()
+	d.cancelPublishes()
 	d.ops.wait(ctx)
 	d.stop(ctx)
 }
@@ -670,18 +681,36 @@ func (d *Dispatcher) stop(ctx context.Context) {
 	}
 }
 
+// unanswered is called after stop. It returns the number of publishes that were
+// canceled or still run. Their push services may have accepted them.
+func (d *Dispatcher) unanswered() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	n := d.canceled
+	for _, q := range d.queues.All() {
+		n += q.sending()
+	}
+	return n
+}
+
+// sending returns the number of running calls of the Publisher. Dispatcher.mu
+// must be held.
+func (q *serviceQueue) sending() (n int) {
+	for _, a := range q.attempts {
+		if a.sending {
+			n++
+		}
+	}
+	return n
+}
+
 // Services does the same as [Engine.Services].
 func (d *Dispatcher) Services() []ServiceStatus {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var list []ServiceStatus
 	for _, q := range d.queues.All() {
-		sending := 0
-		for _, a := range q.attempts {
-			if a.sending {
-				sending++
-			}
-		}
+		sending := q.sending()
 		list = append(list, ServiceStatus{
 			Service:  q.name,
 			InFlight: sending - q.hanging,

@@ -18,8 +18,9 @@ import (
 // ctx has no deadline. If the Store is a [Keeper], Close passes the remaining
 // notifications to it after some seconds without a successful publish. If some
 // notifications were neither sent nor kept, the error is an *UnsentError that
-// lists them. Close also returns an *UnsentError if the Keeper has failed, so
-// that phones may be notified again after the restart.
+// lists them. Close also returns an *UnsentError if phones may be notified
+// again after the restart, because the Keeper has failed or a publish was still
+// waiting for its reply.
 //
 // If a push service has replied to a notification with an error, Close does not
 // shorten the waits between the tries. Without a Keeper, Close makes one
@@ -27,7 +28,8 @@ import (
 //
 // Close reserves the last part of its time for the Store. If the Store is a
 // Keeper, this part is a quarter of the time, but at most five seconds.
-// Otherwise it is a tenth of the time, but at most one second.
+// Otherwise it is a tenth of the time, but at most one second. With a Keeper,
+// Close reserves as much time again for the replies to its last publishes.
 //
 // Close returns as soon as no work is left, and at the latest 0.1 seconds after
 // ctx has ended, even if the host's code hangs. If the error lists 100,000
@@ -87,11 +89,18 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 	reserved := min(end.Sub(now)/10, time.Second) // for the Store
 	if e.keeper != nil {
 		reserved = min(end.Sub(now)/4, 5*time.Second)
+		// The next Engine repeats a canceled publish, so its phone can ring
+		// twice. A publish must not begin if its reply would come too late.
+		var timer *time.Timer
+		setTimer(&timer, end.Sub(now)-2*reserved, e.dispatcher.stopSending)
+		defer timer.Stop()
 	}
 	sending, stop := context.WithDeadline(ctx, end.Add(-reserved))
 	defer stop()
 	e.sendPending(sending)
 	e.dispatcher.stopSending()
+	e.ops.wait(sending) // a retry may just have begun
+	e.dispatcher.cancelPublishes()
 
 	storing, stop := context.WithDeadline(ctx, end)
 	defer stop()
@@ -114,7 +123,8 @@ func (e *Engine) waitForOps(ctx context.Context, limit time.Duration) {
 }
 
 // UnsentError is returned by Close if notifications were neither sent nor
-// stored, if events were not decided, or if the Keeper has failed.
+// stored, if events were not decided, or if phones may ring twice after the
+// restart. In the last case, both lists can be empty.
 type UnsentError struct {
 	// Unsent lists the notifications, ordered by account.
 	Unsent []Unsent
@@ -126,6 +136,9 @@ type UnsentError struct {
 
 	// unkept is the number of further accounts for which the Keeper has failed.
 	unkept int
+	// unanswered is the number of publishes without a reply, if there is a
+	// Keeper. The next Engine repeats them.
+	unanswered int
 }
 
 // Unsent is a notification that was not sent before the Engine was closed.
@@ -145,6 +158,10 @@ func (e *UnsentError) Error() string {
 	if e.unkept > 0 {
 		text += fmt.Sprintf("; the Keeper has failed for %d accounts, "+
 			"whose phones may ring twice or miss an older notification", e.unkept)
+	}
+	if e.unanswered > 0 {
+		text += fmt.Sprintf("; %d publishes had no reply yet, "+
+			"so their phones may ring twice", e.unanswered)
 	}
 	return text
 }
@@ -262,8 +279,8 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 // isUnfinished reports whether Close must still do something for an account,
 // because it has unsent notifications or waits for the Store. If there is a
 // Keeper, notifications that are delayed (see Account.delayedUntil) or wait
-// after an error reply do not count. The Keeper stores them. The shard's mu
-// must be held.
+// after an error reply do not count. Nor do those for which it is too late to
+// begin a publish. The Keeper stores them. The shard's mu must be held.
 func (e *Engine) isUnfinished(en *entry) bool {
 	if en.waitsForStore() {
 		return true
@@ -273,7 +290,7 @@ func (e *Engine) isUnfinished(en *entry) bool {
 		if r.pace.inFlight() || r.hasMissing() {
 			return true
 		}
-		if len(r.pace.waiting) == 0 {
+		if len(r.pace.waiting) == 0 || e.dispatcher.sendCtx.Err() != nil {
 			continue
 		}
 		isDelayed := en.delayedUntil(r) > toInstant(now) || r.pace.backsOff(now)
@@ -325,7 +342,10 @@ func (e *Engine) removeAccounts() error {
 		en.shard.accounts.Delete(en.name)
 		en.shard.queue.Set(en, time.Time{})
 	}
-	if len(lost.Unsent) == 0 && len(lost.Undecided) == 0 && lost.unkept == 0 {
+	if e.keeper != nil {
+		lost.unanswered = e.dispatcher.unanswered()
+	}
+	if len(lost.Unsent)+len(lost.Undecided)+lost.unkept+lost.unanswered == 0 {
 		return nil
 	}
 	slices.SortStableFunc(lost.Unsent, func(a, b Unsent) int {

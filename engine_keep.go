@@ -180,7 +180,7 @@ func (e *Engine) mustUpdateSnapshot(en *entry) bool {
 const (
 	maxHistories    = 10_000          // accounts
 	maxHistoryBytes = 16 << 20        // their estimated size
-	historyTime     = 5 * time.Second // to store them
+	historyTime     = 5 * time.Second // to store at least some of them
 )
 
 // hasHistory reports whether a device was notified of a stanza that may still
@@ -223,21 +223,26 @@ func (en *entry) estimatedSize() (size int) {
 func (e *Engine) storeSnapshots(ctx context.Context) {
 	// Other calls must occupy neither an account nor the slots.
 	e.endStoreCalls()
-	e.writes.Widen(maxHangingStoreCalls)
 	end, _ := ctx.Deadline()
-	isDone := e.updateSnapshots(ctx, time.Until(end)/2)
-	e.selectHistories()
-	limit := time.Until(end)
-	if isDone {
-		limit = historyTime
+	isDone := e.updateSnapshots(ctx, time.Until(end)/2) == 0
+	left := e.selectHistories()
+	if !isDone {
+		e.updateSnapshots(ctx, time.Until(end))
+		return
 	}
-	e.updateSnapshots(ctx, limit)
+	for left > 0 && ctx.Err() == nil {
+		before := left
+		left = e.updateSnapshots(ctx, historyTime)
+		if left >= before {
+			return
+		}
+	}
 }
 
 // selectHistories sets storedSnapshot.forHistory for the accounts whose
-// histories must be stored. If there are too many, it prefers the accounts that
-// were active last.
-func (e *Engine) selectHistories() {
+// histories must be stored, and returns their number. If there are too many, it
+// prefers the accounts that were active last.
+func (e *Engine) selectHistories() int {
 	type candidate struct {
 		en   *entry
 		at   instant
@@ -254,40 +259,41 @@ func (e *Engine) selectHistories() {
 	for i, c := range all {
 		size += c.size
 		if i == maxHistories || size > maxHistoryBytes {
-			break
+			return i
 		}
 		c.en.shard.mu.Lock()
 		c.en.stored.forHistory = true
 		c.en.shard.mu.Unlock()
 	}
+	return len(all)
 }
 
 // updateSnapshots calls updateSnapshot for all accounts that need it. It
-// returns true when all snapshots are up to date. It returns false if ctx ends
-// or the time limit passes first.
-func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) bool {
+// returns zero when all snapshots are up to date. If ctx ends or the time limit
+// passes first, it returns the number of outdated snapshots.
+func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) int {
 	ctx, stop := context.WithTimeout(ctx, limit)
 	defer stop()
 	for pass := 1; ; pass++ {
 		began := time.Now()
-		isDone := true
+		left := 0
 		for en := range e.accounts {
 			if !en.stored.isDue && !e.mustUpdateSnapshot(en) {
 				continue
 			}
-			isDone = false
+			left++
 			if l := en.storeQueue; l != nil && pass == 1 { // try again after earlier errors
 				l.nextWrite = time.Time{}
 				l.writeFails = 0
 			}
 			e.updateSnapshot(en)
 		}
-		if isDone {
-			return true
+		if left == 0 {
+			return 0
 		}
 		select {
 		case <-ctx.Done():
-			return false
+			return left
 		case <-e.ops.idle:
 		case <-time.After(10*time.Millisecond + 2*time.Since(began)):
 		}

@@ -176,14 +176,6 @@ func (l *Line) advance() {
 	}
 }
 
-// Widen sets the number of slots of a Line that is in use.
-func (l *Line) Widen(slots int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.Slots = slots
-	l.advance()
-}
-
 // Waiting returns the number of tasks that wait for a slot.
 func (l *Line) Waiting() int {
 	l.mu.Lock()

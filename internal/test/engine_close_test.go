@@ -521,7 +521,7 @@ func TestCloseGivesUp(t *testing.T) {
 		"Keeper":               {accept, keeper(nil), 2},
 		"Keeper that fails":    {unreachable, keeper(double.Failing(on(), "Keep")), 2},
 		"a reply is awaited":   {silent, keeper(nil), 9},
-		"a write fails":        {accept, keeper(double.Failing(on(), "Update")), 54},
+		"a write fails":        {accept, keeper(double.Failing(on(), "Update")), 49},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var last atomic.Int64
@@ -646,4 +646,50 @@ func TestCloseReadsRestoredAccount(t *testing.T) {
 		require.NoError(t, e.Close(t.Context()))
 		assert.Len(t, svc.Published(), 1)
 	})
+}
+
+// Close has no time for all of a burst. It makes no more writes at once than a
+// running Engine, and each phone rings once, before or after the restart.
+func TestCloseDuringBurst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var writes atomic.Int32
+		store := double.NewStore(func(_ context.Context, method, _ string) error {
+			if method == "Keep" || method == "Update" {
+				defer writes.Add(-1)
+				assert.LessOrEqual(t, writes.Add(1), int32(64))
+				time.Sleep(time.Millisecond)
+			}
+			return nil
+		})
+		svc := double.Publisher{Reply: func(ctx context.Context, _ *Notification) error {
+			time.Sleep(700 * time.Millisecond)
+			return ctx.Err()
+		}}
+		cfg := Config{
+			Publisher: &svc, Store: store.Full(), Keep: KeepNone,
+			Policy: Policy{ServiceInFlight: 4},
+		}
+		e := newEngine(t, cfg)
+		raise(t, e, message("m1"), users(100)...)
+		assert.NoError(t, closeWithin(t, e, 4*time.Second))
+		e = newEngine(t, cfg)
+		pass(time.Minute)
+		assert.ElementsMatch(t, users(100), accounts(svc.Take()))
+		closeAtOnce(t, e)
+	})
+}
+
+// The next Engine repeats a publish whose reply has not come in time, whether
+// the Publisher heeds its context or not.
+func TestCloseReportsMissingReply(t *testing.T) {
+	for _, publisher := range []Publisher{silent, acceptAfter(time.Minute)} {
+		synctest.Test(t, func(t *testing.T) {
+			store := NewMemoryStore()
+			e := newEngine(t, Config{Publisher: publisher, Store: store})
+			raise(t, e, message("m1"), juliet)
+			assert.ErrorContains(t, closeWithin(t, e, 4*time.Second), "1 publishes had no reply")
+			assert.Len(t, snapshots(t, store), 1)
+			pass(time.Minute)
+		})
+	}
 }

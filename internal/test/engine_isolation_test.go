@@ -169,10 +169,11 @@ func TestLateRemovalSparesNewerRegistration(t *testing.T) {
 	}
 }
 
-// A call hangs for more accounts than there are slots. Close must still store
-// what the other phones were notified of, and say if the Keeper has failed.
+// A call hangs for more accounts than there are slots, or in all but one of the
+// slots for writes. Close must still store what the other phones were notified
+// of, and say if the Keeper has failed.
 func TestCloseKeepsDespiteHangs(t *testing.T) {
-	for _, hanging := range []string{"List", "Update", "Unread", "Keep"} {
+	for hanging, n := range map[string]int{"List": 200, "Unread": 200, "Update": 63, "Keep": 63} {
 		synctest.Test(t, func(t *testing.T) {
 			var hangs atomic.Bool
 			hang := func(_ context.Context, method, account string) error {
@@ -184,7 +185,7 @@ func TestCloseKeepsDespiteHangs(t *testing.T) {
 			store := double.NewStore(hang).Full()
 			e := newEngine(t, Config{Publisher: accept, Store: store,
 				Unread: unread(func(a string) (int, error) { return 1, hang(t.Context(), "Unread", a) })})
-			others := users(200)
+			others := users(n)
 			sleeping(t, e, append(others, juliet)...)
 			pass(24 * time.Hour) // the next success is written to the Store
 			hangs.Store(true)
@@ -195,7 +196,7 @@ func TestCloseKeepsDespiteHangs(t *testing.T) {
 			}
 			err := closeWithin(t, e, 4*time.Second)
 			if hanging == "Keep" {
-				assert.ErrorContains(t, err, "200 accounts, whose phones may ring twice")
+				assert.ErrorContains(t, err, "63 accounts, whose phones may ring twice")
 			}
 			hangs.Store(false)
 

@@ -259,14 +259,14 @@ func TestCloseKeepLimit(t *testing.T) {
 		t.Skip("closes with thousands of accounts")
 	}
 	synctest.Test(t, func(t *testing.T) {
-		store := double.NewStore(double.Slow(10*time.Millisecond, "Keep")).Full()
+		store := double.NewStore(double.Slow(40*time.Millisecond, "Keep")).Full()
 		log := &lines{level: slog.LevelWarn}
 		e := newEngine(t, Config{
 			Publisher: accept, Store: store, Keep: KeepNone, Logger: slog.New(log),
 		})
 		sleeping(t, e, juliet)
 		sleeping(t, e, users(10_000)...)
-		require.NoError(t, closeWithin(t, e, time.Second))
+		require.NoError(t, closeWithin(t, e, 8*time.Second))
 		assert.Len(t, snapshots(t, store), 10_000)
 		assert.NotContains(t, snapshots(t, store), juliet)
 		pass(time.Minute)
