@@ -637,7 +637,7 @@ func (a *Account) bindRestored(s *session, e SessionRestored, d *Decision) {
 	switch {
 	case r == nil && !e.IsBound:
 		s.onLoad.bind = !a.loaded && !e.Superseded
-	case r == nil && !a.loaded:
+	case !a.loaded && (r == nil || r.isOff()): // a snapshot lacks the backMark
 		s.claim = new(e.Bound)
 		s.onLoad.bind = !e.Superseded
 	case r == nil:
