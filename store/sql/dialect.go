@@ -14,6 +14,11 @@ import (
 // only dialects. The host chooses the driver.
 type Dialect struct {
 	name string
+	// parameterMark replaces the "$" of parameters such as $4. For SQLite, $4
+	// is a name, and gets its number by the order in which the names occur
+	// (sqlite.org/lang_expr.html#varparam). Drivers such as mattn/go-sqlite3
+	// bind the arguments by that number. ?4 is always the fourth argument.
+	parameterMark string
 	// beginUpgrade is the statement that starts a transaction in which
 	// tables are upgraded.
 	beginUpgrade string
@@ -77,13 +82,15 @@ type Dialect struct {
 }
 
 // SQLite is the dialect of SQLite 3.37 or newer. It has been tested with the
-// driver modernc.org/sqlite, which the subpackage sqlite imports.
+// driver modernc.org/sqlite, which the subpackage sqlite imports, and with
+// github.com/mattn/go-sqlite3.
 var SQLite *Dialect = &sqliteDialect
 
 var sqliteDialect = Dialect{
-	name:         "sqlite",
-	beginUpgrade: "BEGIN IMMEDIATE",
-	hasTable:     "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = $1",
+	name:          "sqlite",
+	parameterMark: "?",
+	beginUpgrade:  "BEGIN IMMEDIATE",
+	hasTable:      "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?1",
 	// This statement deletes nothing, but locks the database for other writers.
 	lockAccounts:      "DELETE FROM {registrations} WHERE account = ''",
 	equalOrNull:       "IS",
@@ -92,11 +99,14 @@ var sqliteDialect = Dialect{
 	prepareStatements: true,
 }
 
-// Postgres is the dialect of PostgreSQL 11 or newer.
+// Postgres is the dialect of PostgreSQL 11 or newer. It has been tested with
+// the driver pgx, which the subpackage postgres imports, and with
+// github.com/lib/pq.
 var Postgres *Dialect = &postgresDialect
 
 var postgresDialect = Dialect{
-	name: "postgres",
+	name:          "postgres",
+	parameterMark: "$",
 	// At a higher level, a node would not see the tables that another node has
 	// created while it waited for lockUpgrade.
 	beginUpgrade: "BEGIN ISOLATION LEVEL READ COMMITTED",
@@ -180,7 +190,10 @@ func isTransient(err error) bool {
 			return !maybeCommitted(err)
 		}
 	}
-	text := err.Error() // SQLite's drivers have no common error type
+	text := err.Error()                         // this package imports no driver, and so not its errors
+	if strings.HasSuffix(text, "conn closed") { // pgconn.ErrConnClosed
+		return !maybeCommitted(err)
+	}
 	return strings.Contains(text, "database is locked") ||
 		strings.Contains(text, "database table is locked")
 }

@@ -37,6 +37,7 @@ func TestIsTransient(t *testing.T) {
 		{state("23505"), false, false},
 		{state("53100"), false, false}, // disk full
 		{io.ErrUnexpectedEOF, true, false},
+		{errors.New("conn closed"), true, false},
 		{reset, true, false},
 		{syscall.EPIPE, true, false},
 		{syscall.ECONNREFUSED, false, false},

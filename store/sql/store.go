@@ -150,7 +150,7 @@ type Store struct {
 	senderID string
 	writer   writer
 	reader   reader
-	// tableNames replaces placeholders such as {kept} with the names of tables.
+	// tableNames does the work of fillTables.
 	tableNames *strings.Replacer
 	// prepared contains the prepared forms of frequentStatements. It is nil
 	// with PostgreSQL, whose driver prepares statements by itself. Closing the
@@ -205,7 +205,9 @@ func Open(ctx context.Context, db *sql.DB, d *Dialect, o *Options) (*Store, erro
 		cache:       newCache(options.CacheSize, options.CacheFor),
 		senderID:    rand.Text(),
 		tableNames: strings.NewReplacer(
-			"{registrations}", options.Prefix+"registrations", "{kept}", options.Prefix+"kept"),
+			"{registrations}", options.Prefix+"registrations",
+			"{kept}", options.Prefix+"kept",
+			"$", d.parameterMark),
 	}
 	s.writer = writer{s: s, active: map[string]bool{}}
 	if err := s.retry(ctx, func() error { return s.setUp(ctx) }); err != nil {
@@ -256,7 +258,7 @@ func (s *Store) Stats() Stats {
 }
 
 // fillTables returns query with the names of the tables in place of their
-// placeholders.
+// placeholders, and with the parameters in the form of the dialect.
 func (s *Store) fillTables(query string) string { return s.tableNames.Replace(query) }
 
 // List implements push.Store.
