@@ -137,7 +137,7 @@ type Health struct {
 	// sets Disabled to zero.
 	Disabled time.Time
 	// Cause is the error condition that disabled the registration, such as
-	// "item-not-found". If the device has logged in since then, the text
+	// "item-not-found". If the device may have logged in since then, the text
 	// " (device is back)" follows, and the registration is tried once more.
 	Cause string
 }
@@ -547,14 +547,30 @@ func (a *Account) mayRetry(r *registration, now time.Time) bool {
 // one more try (rule R12) and returns it. The login shows that the app is still
 // there, and Siskin and Snikket do not enable push again
 // (PushEventHandler.swift).
+//
+// An imported registration may not name its device. Any client without a
+// registration can be that device, so its login allows a try too. Such a
+// registration is not returned, because s must not be bound to it on a guess.
 func (a *Account) deviceLoggedIn(s *session, e *Effects) *registration {
 	r := a.latestRegistration(s, true)
+	if r == nil && s.claim == nil {
+		for _, o := range a.regs {
+			if o.Client == "" && o.isOff() {
+				o.allowOneTry(e)
+			}
+		}
+	}
 	if r == nil || !r.isOff() {
 		return nil
 	}
+	r.allowOneTry(e)
+	return r
+}
+
+// allowOneTry lets the next notification of a disabled registration be sent.
+func (r *registration) allowOneTry(e *Effects) {
 	e.addChange(r.Key, ChangeUpdated, ReasonDeviceBack, r.health().Cause)
 	r.rare.health.Cause += backMark
-	return r
 }
 
 // withDeviceName completes the key in a request of Push 2.0. Such a request
