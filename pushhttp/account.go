@@ -28,6 +28,7 @@ type accountPage struct {
 	First    sentence      `json:"summary"`
 	Heads    []sentence    `json:"-"`
 	Told     sentence      `json:"-"` // the text below the headlines
+	Hints    []hint        `json:"hints,omitempty"`
 	Axis     *accountAxis  `json:"-"`
 	Cards    []deviceCard  `json:"-"`
 	Columns  []string      `json:"-"` // the devices with a column in the table of messages
@@ -91,6 +92,8 @@ type accountInfo struct {
 	status   push.AccountStatus
 	err      error             // the error of Inspect
 	owner    string            // the node that owns the account, unless that is this node
+	refused  barredList        // see refusedServices
+	enable   *line             // see Handler.failedEnable
 	barred   map[push.Key]bool // whether a device's push service is not allowed
 	lines    []line
 	track    *tracker
@@ -109,6 +112,7 @@ func (p *Handler) info(r *http.Request, name string, now time.Time) *accountInfo
 	for _, r := range a.status.Registrations {
 		a.barred[p.shownKey(r.Key)] = !p.policy().Allows(r.Service)
 	}
+	a.enable = p.failedEnable(r.Context(), func(l *line) bool { return l.account.name == name })
 	p.hideAccount(a)
 	a.services = p.currentState(r.Context(), now).services
 	a.deriveFields()
@@ -137,9 +141,11 @@ func (a *accountInfo) isUnavailable() bool {
 const unknownUser = "This server does not know a user with this name. " +
 	"Look up the user’s address instead."
 
+const ifUserExists = "If this user exists here, no device of theirs has notifications switched on."
+
 // confirmations contains the sentence that the page shows after each action.
 var confirmations = map[string]string{
-	"ping":    "This server is waking the device. The list of messages shows the result.",
+	"ping":    "This server is waking the device silently. The list of messages shows the result.",
 	"disable": "You have switched the device off. Its app can switch notifications on again.",
 }
 
@@ -151,6 +157,7 @@ func (a *accountInfo) deriveFields() {
 		own = new(push.AccountStatus) // these pages do not list the pending messages
 	}
 	a.messages = messagesOf(a.lines, a.track, own, a.now)
+	a.refused = a.refusedServices()
 	a.names = namesOf(&a.status, a.track)
 	addStatus(a.messages, &a.status, a.now)
 }
@@ -186,12 +193,12 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 	a := p.info(r, name, v.Now)
 	if a.isUnknown() {
 		what := "Nothing is known" + v.Node + " about " + visible(asked) +
-			": no device, connection or recent message. Check the spelling."
+			": no device, connection or recent message. Check the spelling. " + ifUserExists
 		p.notFound(w, r, operator, what, p.similarNames(name)...)
 		return
 	}
 	v.sought, v.wrong = a.nearest(a.messages, v.Filter.at)
-	v.enable = p.failedEnable(r.Context(), func(l *line) bool { return l.account.name == name })
+	v.enable = a.enable
 	v.addDevices(a, name)
 	v.addList(a)
 	a.summary(&v)
@@ -202,7 +209,7 @@ func (p *Handler) account(w http.ResponseWriter, r *http.Request, operator strin
 // and says how far back its history goes.
 func (v *accountPage) addDevices(a *accountInfo, name string) {
 	v.Owner = a.owner
-	v.Refused = a.refusedServices()
+	v.Refused = a.refused
 	v.Unavailable = a.isUnavailable()
 	v.Deferred = a.status.Deferred
 	v.Devices = a.devices(v.Unavailable)
@@ -261,7 +268,7 @@ func (p *Handler) unkept(name string, at time.Time) sentence {
 		why = "when this server was started"
 	}
 	return phrase("*These pages show nothing from before* %v, "+why+". For earlier times, "+
-		"look at the server’s log, or open a recording with pushreplay.", since)
+		"open a recording with pushreplay, or look for errors in the server’s log.", since)
 }
 
 // Here returns the page's address with a changed query.
@@ -469,6 +476,7 @@ func (v *accountPage) headlines(missed bool) {
 	}
 	for i := range v.Refused {
 		v.addTrouble(v.Refused[i].trouble())
+		v.advise(allowRefused)
 	}
 	if v.enable != nil {
 		v.addTrouble(v.enable.enableTrouble())
@@ -480,8 +488,7 @@ func (v *accountPage) headlines(missed bool) {
 		head := "*This server has switched off " + plural(len(limited), "device") + "* since %v"
 		v.Heads = slices.Insert(v.Heads, 0, phrase(head, since))
 		v.Told.then("The user has more devices than this server allows " +
-			"(Policy.MaxRegistrations). To switch a device on again, open its app. " +
-			notified + ".")
+			"(Policy.MaxRegistrations). " + openApp + " " + notified + ".")
 	}
 	if v.Deferred > 0 {
 		v.Told.then(plural(v.Deferred, "event is", "events are") +
@@ -503,8 +510,8 @@ func (v *accountPage) headlines(missed bool) {
 	case missed:
 		v.Heads = append(v.Heads, phrase("*"+noDevice+"*"))
 	case slices.ContainsFunc(v.Sessions, isConnected):
-		v.Heads = append(v.Heads, phrase("Nothing to do: the user is connected"))
-		v.Told.then(noDevice + ". The user needs them only while not connected.")
+		v.Heads = append(v.Heads, phrase("The user is connected"))
+		v.Told.then(noDevice + ". A device needs them only while it is not connected.")
 	default:
 		v.Heads = append(v.Heads, phrase(noDevice))
 	}
@@ -565,7 +572,7 @@ func nearestMinute(all []*message, at time.Time) []*message {
 func (a *accountInfo) summary(v *accountPage) {
 	v.Told = ownerNote(a.owner)
 	if v.sought == nil && v.Filter.Sought() && len(v.Unkept) == 0 {
-		v.Told.then("There was no message, call or wake-up" + v.Node + " around that time.")
+		v.Told.then("No message, call or wake-up was seen" + v.Node + " around that time.")
 	}
 	if i := slices.IndexFunc(v.Devices, func(d deviceView) bool { return d.Delayed }); i >= 0 {
 		v.Told.then("%v "+v.Devices[i].Next, v.Devices[i].Text)
@@ -586,6 +593,8 @@ func (a *accountInfo) summary(v *accountPage) {
 		return !m.silent && m.missed()
 	})
 	v.headlines(missed)
+	v.explainRooms(a)
+	v.explainNoDevice(a)
 	if v.wrong > 0 {
 		head := phrase("*"+plural(v.wrong, "message")+" had a problem* at %v", v.sought.at)
 		v.Heads = slices.Insert(v.Heads, 0, head)
@@ -618,9 +627,16 @@ func (a *accountInfo) describe(v *accountPage, intro string, m *message) {
 	for _, answer := range answers {
 		v.Told.then("%v", answer.Text)
 		needsAction := answer.Mark.trouble() && !v.isWell()
-		if needsAction && !strings.Contains(v.Told.String(), answer.Next) {
-			v.Told.then(answer.Next)
+		if needsAction {
+			v.advise(answer.Next)
 		}
+	}
+}
+
+// advise adds advice to the text below the headlines, unless it is there.
+func (v *accountPage) advise(advice string) {
+	if !strings.Contains(v.Told.String(), advice) {
+		v.Told.then(advice)
 	}
 }
 

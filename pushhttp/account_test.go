@@ -28,7 +28,7 @@ func TestOrdinaryConversation(t *testing.T) {
 	in, out := chat("m1", juliet), chat("m1", "romeo@example.net")
 	out.From = juliet + "/desk"
 	archived := push.ArchiveAdded{Account: juliet, Stanza: in}
-	const nothing, none = "Nothing to do: the user is connected.", "No device has notifications switched on."
+	const nothing, none = "The user is connected.", "No device has notifications switched on."
 	for name, c := range map[string]struct {
 		events  []push.Event
 		mark    Mark

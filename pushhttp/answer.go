@@ -293,6 +293,9 @@ func (a *accountInfo) answers(m *message) []answerView {
 	var all []answerView
 	for _, f := range m.deliveries {
 		v := f.answer(a.names.device(f.key), a.now)
+		if v.Next == openApp && f.status != nil {
+			v.Next = a.reviveAdvice(f.status)
+		}
 		a.addCurrentTrouble(&v)
 		all = append(all, v)
 	}
@@ -339,6 +342,9 @@ func (a *accountInfo) whyNobody(m *message) answerView {
 	text := fill(w.text, "the device", "")
 	if m.nobody == push.ReasonNoRegistration {
 		text = append(text, howLost(m.at, a.lines, a.names)...)
+		if len(a.status.Registrations) == 0 {
+			w.next = a.enableAdvice()
+		}
 	}
 	return answerView{Mark: w.mark, Label: label, Text: text, Next: w.next, At: m.at}
 }

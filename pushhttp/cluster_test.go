@@ -166,7 +166,7 @@ func TestAccountTakenOver(t *testing.T) {
 			"Nothing has happened at this node since 00:00")
 		o := &operator{t: t, s: s}
 		assert.Contains(t, plain(o.lookUp("romeo 00:01").body),
-			"There was no message, call or wake-up at this node around that time.")
+			"No message, call or wake-up was seen at this node around that time.")
 		for _, path := range []string{"find?q=m9", "account?jid=nobody@example.com"} {
 			assert.Contains(t, s.says(path), "Nothing is known at this node about", path)
 		}

@@ -184,17 +184,13 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 		d.Text = fill(wordOf(push.ReasonServiceNotAllowed).text, d.Name, "")
 		d.Next = allowService
 	case !h.Disabled.IsZero():
-		cause, back := strings.CutSuffix(h.Cause, backMark)
+		cause := strings.TrimSuffix(h.Cause, backMark)
 		d.State = deviceDisabled
 		d.Since = h.Disabled.UTC()
 		d.Text = phrase("This server disabled the device at %v, "+
 			"because its push service no longer accepted notifications (%v).%v",
 			h.Disabled, cmp.Or(cause, noAnswer), quote(f.said))
-		d.Next = openApp
-		if back {
-			d.Next = "The device has logged in since then, " +
-				"so its next notification is tried once more."
-		}
+		d.Next = a.reviveAdvice(r)
 	case r.DeviceProblem:
 		d.State = deviceFailing
 		d.Text = phrase(ownProblem+"%v", r.ErrorSince, quote(f.said))
@@ -210,6 +206,23 @@ func (a *accountInfo) setState(d *deviceView, r *push.RegistrationStatus) {
 		d.State = deviceOn
 		d.Text = phrase("Notifications are on.")
 	}
+}
+
+// reviveAdvice says what to do now about a device that was once disabled or
+// switched off.
+func (a *accountInfo) reviveAdvice(r *push.RegistrationStatus) string {
+	switch {
+	case a.barred[r.Key]:
+		return allowService
+	case r.Health.Disabled.IsZero():
+		return ""
+	case strings.HasSuffix(r.Health.Cause, backMark):
+		return "The user has logged in since then, so the device gets one more try."
+	case a.successor(r) != nil:
+		return openApp + " But if the phone is also listed as a newer device, " +
+			"just switch off this one."
+	}
+	return openApp
 }
 
 // whyDelayed returns why this server holds back the notifications of a device

@@ -94,8 +94,22 @@ func (v *barredView) trouble() trouble {
 	return trouble{
 		Head: phrase("*This server does not allow* %v", v.Service),
 		More: phrase("An app asked for notifications through %v, and this server refused "+
-			plural(v.Requests, "time")+", last at %v. "+allowService, v.Service, v.At),
+			plural(v.Requests, "time")+", last at %v.", v.Service, v.At),
 	}
+}
+
+// enableAdvice says what to do for a user without a device.
+func (a *accountInfo) enableAdvice() string {
+	switch {
+	case len(a.refused) > 0:
+		return allowRefused
+	case a.enable != nil:
+		return "An app has tried to switch notifications on, and failed. Repair that first."
+	case a.policy().AllowedServices != "": // a refusal can be older than the history
+		return switchOn + " Also check that the setting AllowedServices lists the app’s " +
+			"push service."
+	}
+	return switchOn
 }
 
 // CommandFailed records that a command (XEP-0050) from a client of an account

@@ -49,6 +49,9 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 		return
 	}
 	advice := "Check the spelling."
+	if strings.Contains(what, "@") {
+		advice += " " + ifUserExists
+	}
 	if strings.Contains(what, " ") {
 		advice = "Write a time like this: juliet@example.com 14:02, or 2026-01-31 14:02."
 	}

@@ -76,6 +76,9 @@ type delivery struct {
 	// delayed is set while the notification waits for a delay that the user,
 	// the host or the policy wants.
 	delayed bool
+	// otherConnected is set if another client of the user was connected when
+	// the message arrived.
+	otherConnected bool
 }
 
 // collector collects the messages in an account's history.
@@ -314,7 +317,7 @@ func (m *message) withdraw(event *line, s *push.SessionStatus) {
 func (c *collector) decide(m *message, l *line) {
 	f := m.deliveryTo(l.key)
 	if f == nil {
-		f = &delivery{of: m, key: l.key, last: l}
+		f = &delivery{of: m, key: l.key, last: l, otherConnected: c.otherConnected(l.key)}
 		m.deliveries = append(m.deliveries, f)
 	}
 	if l.reason.Notifies() {

@@ -144,7 +144,7 @@ func TestClicksToAnswers(t *testing.T) {
 			{"Juliet says her phone did not ring at 14:02", 2, func(o *operator) {
 				o.lookUp("juliet@example.com 14:02").row("14:02")
 			},
-				[]string{"The push service says that phone is gone (cancel/item-not-found). So this server disabled the device at 14:02:00.", "Ask the user to open the app. This switches notifications on again."}},
+				[]string{"The push service says that phone is gone (cancel/item-not-found). So this server disabled the device at 14:02:00.", "Ask the user to open the app."}},
 			{"What became of the message with this ID?", 1, func(o *operator) {
 				o.lookUp("m-live")
 			},

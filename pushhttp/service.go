@@ -423,7 +423,7 @@ func (v *serviceView) explain(all []serviceView) (s sentence) {
 				"Check this server’s own connection first.")
 		}
 		s.then("This server keeps the notifications, " +
-			"and sends them when the service answers again.")
+			"and sends them when the service answers again, unless they are too old by then.")
 	case serviceNoWayBack:
 		s = v.failure.sentence()
 		s.then("Phones probably ring, and some ring more than once. " +

@@ -33,6 +33,7 @@ type storyPage struct {
 	Stanza    *stanzaView  `json:"stanza,omitempty"`
 	Answers   []answerView `json:"answers"` // those with trouble first
 	Heads     []sentence   `json:"summary"`
+	Hints     []hint       `json:"hints,omitempty"`
 	Entries   []entry      `json:"events"`
 	More      int          `json:"more_events,omitempty"`
 }
@@ -89,6 +90,7 @@ func (v *storyPage) setMessage(a *accountInfo, m *message) {
 	v.At = m.at
 	v.Earlier = m.earlier
 	v.TimeNote = m.timeNote()
+	v.Hints = a.hints(m)
 	v.Stanza = &stanzaView{
 		ID:    a.shownID(m.id),
 		From:  a.shownJID(m.from),
@@ -270,10 +272,16 @@ func saidIn(n *push.Notification, p *push.Policy) string {
 		return "The notification contained the text of the message, encrypted for the app."
 	case p.IncludeBody && n.Body != "" && n.Body != cmp.Or(p.StandIn, "New Message!"):
 		return "The notification contained the text of the message."
+	case n.IsPush2():
+		return "The notification contained no text, so the app has to fetch the message."
+	case n.Body == "" && p.NoStandIn:
+		return "The notification contained no text, because of the setting NoStandIn. " +
+			"Some push services then do not alert the user."
+	case n.Body == "":
+		return "The notification contained no text. Some push services then do not alert the user."
 	}
-	return "The notification only said “New Message!” or something similar, " +
-		"because this server does not send texts to push services (Policy.IncludeBody). " +
-		"If the phone never shows the text, let the app run in the background to fetch it."
+	return "The notification only said “New Message!” or something similar, so the app has to " +
+		"fetch the text. The setting IncludeBody sends unencrypted texts to push services."
 }
 
 // Explanation describes what happened to a message for each device of its

@@ -33,6 +33,31 @@ type tracked struct {
 	// the time of the first publish in a row that had the same fault.
 	failed       *line
 	failingSince time.Time
+
+	// inRooms is set if the device's latest session was hibernated while it was
+	// in a room, and has not been resumed.
+	inRooms hibernation
+}
+
+// hibernation is the time in which a session had no connection. The field
+// expired is zero until the session ends.
+type hibernation struct{ began, expired time.Time }
+
+// followRooms updates d.inRooms with an event of the device's session.
+func (d *tracked) followRooms(l *line) {
+	switch e := l.event.(type) {
+	case push.HibernationStart:
+		if e.InRoom == push.FactYes {
+			d.inRooms = hibernation{began: l.at()}
+		}
+	case push.HibernationEnd:
+		d.inRooms = hibernation{}
+	case push.SessionClose:
+		if !d.inRooms.began.IsZero() {
+			d.inRooms.expired = l.at()
+		}
+	default:
+	}
 }
 
 // addFailure records a publish that has failed.
@@ -198,6 +223,15 @@ func (t *tracker) connected(f func(k push.Key) bool) bool {
 	return s != nil
 }
 
+// otherConnected reports whether the user has a connected session that is not
+// bound to the given device.
+func (t *tracker) otherConnected(device push.Key) bool {
+	s := t.sessionWhere(func(s *push.SessionStatus) bool {
+		return !s.Hibernated && (!s.IsBound || s.Bound != device)
+	})
+	return s != nil
+}
+
 // reachesConnection reports whether a connected session receives the stanzas of
 // an event. If the event belongs to a session, that session has not confirmed
 // them, so only the other sessions count.
@@ -271,12 +305,16 @@ func (t *tracker) followChange(l *line) {
 	if s.IsBound {
 		d.resource = cmp.Or(s.Resource, d.resource)
 		d.seen = l.at()
+		d.inRooms = hibernation{}
 	}
 }
 
 // followEvent updates the state with an event of a session.
 func (t *tracker) followEvent(l *line) {
 	s := t.session(l.session())
+	if s.IsBound {
+		t.device(s.Bound).followRooms(l)
+	}
 	seen := false
 	switch e := l.event.(type) {
 	case push.SessionOpen:

@@ -93,9 +93,8 @@ var reasonLabels = map[push.Reason]string{
 // connectedWord is for a message that a user without devices has received.
 var connectedWord = word{
 	mark: MarkShown,
-	text: "The user was connected and got the message, so no notification was needed.",
-	next: "No device of this user had notifications switched on. " +
-		"If a phone should ring too, ask the user to switch them on in its app.",
+	text: "The user was connected and got the message, so no notification was needed. " +
+		"No device of this user had notifications switched on.",
 }
 
 // word explains a reason or an outcome.
@@ -106,14 +105,21 @@ type word struct {
 }
 
 const (
-	openApp = "Ask the user to open the app. This switches notifications on again."
-	inApp   = "The user can change this in the app."
-	inChat  = "The user can change this in the settings of the chat."
+	// Siskin and Snikket do not enable push again when they are opened.
+	openApp = "Ask the user to open the app. If the device stays silent, " +
+		"the user has to switch notifications off and on in the app."
+	switchOn = "Ask the user to open the phone’s app, and to switch notifications on there. " +
+		"If they are on, the user has to switch them off and on."
+	inApp  = "The user can change this in the app."
+	inChat = "The user can change this in the settings of the chat, " +
+		"with an app that sends these settings to the server."
 
 	checkDatabase = "Check the server’s log and its database."
 	seeService    = "See the push service’s page."
 
 	allowService = "If you trust that push service, add it to the setting AllowedServices."
+	allowRefused = "This server has refused an app’s push service. " + allowService +
+		" Then ask the user to switch notifications off and on in the app."
 
 	// ownProblem is for push.RegistrationStatus.DeviceProblem.
 	ownProblem = "The push service has answered with the same error for this device since " +
@@ -177,8 +183,6 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonNoRegistration: {
 		mark: MarkNobody,
 		text: "Nobody was notified, because no device of this user had notifications switched on.",
-		next: "Ask the user to open the app, and to check in its settings that " +
-			"notifications are on.",
 	},
 	push.ReasonUnbound: {
 		mark: MarkUnaware,
@@ -200,8 +204,9 @@ var reasonWords = map[push.Reason]word{
 		mark: MarkShown,
 		text: "{device} is connected: it gets the message on its own connection and needs no " +
 			"notification.",
-		next: "If the device showed nothing, its app may have chosen not to show the message. " +
-			"If the phone had stopped the app, a notification usually follows within a minute.",
+		next: "If the device showed nothing, either its app hid the message, or its " +
+			"connection is dead. This server notices a dead connection quickly only with " +
+			"stream management (XEP-0198), so check that the server and the app use it.",
 	},
 	push.ReasonHibernated: {
 		mark: MarkUnaware,
@@ -270,7 +275,7 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonVeto: {
 		mark: MarkMuted,
 		text: "This server’s own settings do not allow the notification for {device}{detail}.",
-		next: "Check the user’s settings for this chat on the server.",
+		next: "Check the server’s settings for this user, this sender and this device.",
 	},
 	push.ReasonResumed: {
 		mark: MarkFetched,
@@ -343,7 +348,8 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonNotContact: {
 		mark: MarkMuted,
 		text: "The sender is not one of the user’s contacts, so {device} gets no notification.",
-		next: "The user can add the sender to the contacts, or change the settings of the app.",
+		next: "The user can add the sender to the contacts. The app’s settings can also " +
+			"allow messages from strangers, but not their calls for attention.",
 	},
 	push.ReasonRoomNever: {
 		mark: MarkMuted,
@@ -353,7 +359,8 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonRoomNotListed: {
 		mark: MarkMuted,
 		text: "{device} gets notifications only for some rooms. This room is not one of them.",
-		next: inApp,
+		next: inApp + " Some apps report a new room only when the user changes a " +
+			"notification setting.",
 	},
 	push.ReasonNotMentioned: {
 		mark: MarkMuted,
@@ -412,7 +419,7 @@ var reasonWords = map[push.Reason]word{
 	},
 	push.ReasonDeviceBack: {
 		mark: MarkOff,
-		text: "{device} logged in again after this server had disabled it. It gets one more try.",
+		text: "The user logged in after this server had disabled {device}. It gets one more try.",
 	},
 	push.ReasonErrors: {
 		mark: MarkOff,
@@ -423,7 +430,8 @@ var reasonWords = map[push.Reason]word{
 	push.ReasonClosed: {
 		mark: MarkTooOld,
 		text: "This server was stopped before {device} got its notification.",
-		next: "If the server stores waiting notifications, it sends this one after the next start.",
+		next: "If the server has stored the notification, it tries again after the next start, " +
+			"unless the notification is too old by then.",
 	},
 	push.ReasonAcknowledged: {
 		mark: MarkFetched,
@@ -474,8 +482,7 @@ var outcomeWords = map[push.Outcome]word{
 	push.OutcomeAccepted: {
 		mark: MarkAlerted,
 		text: "The push service accepted the notification for {device}.",
-		next: "This server cannot see whether the phone showed the notification. " +
-			"That depends on the push service, the phone’s manufacturer and the app.",
+		next: "This server cannot see whether the phone showed the notification.",
 	},
 	push.OutcomeTransient: {
 		mark: MarkWaiting,
@@ -496,8 +503,8 @@ var outcomeWords = map[push.Outcome]word{
 	push.OutcomeFailed: {
 		mark: MarkFailed,
 		text: "The push service answered the notification for {device} with an error{detail}.",
-		next: "If only this device has errors, ask the user to open the app. " +
-			"If all devices have errors, the problem is at the push service.",
+		next: "If only this device has errors, ask the user to switch notifications off and on " +
+			"in the app. If all devices have errors, tell the push service’s operator.",
 	},
 	push.OutcomeTooBig: {
 		mark: MarkWaiting,
@@ -612,8 +619,14 @@ var faultWords = map[fault]string{
 // of the reply, as in shownReply.
 func outcomeWord(o push.Outcome, condition string) word {
 	w := outcomeWords[o]
-	if text := faultWords[faultOf(condition)]; text != "" && o != push.OutcomeDropped {
-		w.text = text
+	f := faultOf(condition)
+	if f == faultRefused || o == push.OutcomeDropped {
+		return w
+	}
+	w.text = faultWords[f]
+	if f == faultUnreached || f == faultSilent {
+		w.next = "Check this server’s DNS records, certificate and network. " +
+			"If other push services answer, tell this service’s operator."
 	}
 	return w
 }

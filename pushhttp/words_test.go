@@ -49,8 +49,7 @@ func TestReasonAndOutcomeWords(t *testing.T) {
 						"%s: the sentence %q contains the technical word %q", what, text, f)
 				}
 			}
-			assert.NotContains(t, strings.ToLower(text), "rang",
-				"the server cannot know whether a phone rang")
+			assert.NotRegexp(t, `(?i)\brang\b`, text, "the server cannot know whether a phone rang")
 		}
 		assert.True(t, strings.HasSuffix(w.text, "."), what)
 		if device, detail := strings.Index(w.text, "{device}"),
@@ -77,6 +76,16 @@ func TestReasonAndOutcomeWords(t *testing.T) {
 		}
 		w, ok := outcomeWords[o]
 		check(o.String(), w, ok)
+	}
+}
+
+// TestContentWords checks that the pages have a word for each push.Content.
+func TestContentWords(t *testing.T) {
+	general, _ := kindOf(&push.Stanza{Content: push.ContentText})
+	for c := push.ContentText + 1; !strings.HasPrefix(c.String(), "content("); c++ {
+		kind, _ := kindOf(&push.Stanza{Content: c})
+		assert.NotEqual(t, general, kind,
+			"add a word for the Content %q to contentNames in pushhttp/messages.go", c)
 	}
 }
 

@@ -7,18 +7,14 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/chromedp/cdproto/emulation"
-	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
 )
@@ -280,40 +276,4 @@ func (f *frozen) show(t *testing.T, ctx context.Context) *site {
 	s := &site{t: t, url: srv.URL + "/"}
 	s.tab(ctx)
 	return s
-}
-
-// TestGallery saves full screenshots of the day's pages, and the one in the
-// README, if PUSH_SCREENSHOTS is set.
-func TestGallery(t *testing.T) {
-	testenv.Slow(t)
-	if os.Getenv("PUSH_SCREENSHOTS") == "" {
-		t.Skip("PUSH_SCREENSHOTS is not set")
-	}
-	s := aDay(t).show(t, browser(t))
-	s.do(chromedp.EmulateViewport(1180, 840),
-		goTo(s.url+"story?jid=juliet@example.com&stanza=m-1403"), ready("main"))
-	s.do(chromedp.EmulateViewport(1180, eval[int64](s,
-		`Math.floor(document.querySelectorAll(".ways .way")[1].getBoundingClientRect().bottom)`)))
-	s.shot("readme")
-	for theme, features := range map[string][]*emulation.MediaFeature{
-		"": nil, "-dark": {{Name: "prefers-color-scheme", Value: "dark"}},
-	} {
-		_, err := chromedp.Call(s.ctx, emulation.SetEmulatedMedia,
-			emulation.SetEmulatedMediaParams{Features: features})
-		require.NoError(t, err)
-		for _, width := range []int64{390, 768, 1440} {
-			for name, path := range map[string]string{
-				"overview": "", "account": "find?q=juliet@example.com+14:03",
-				"message":        "story?jid=juliet@example.com&stanza=m-1403",
-				"service-silent": "service?name=" + silent, "service": "service?name=" + apns,
-				"twice": "story?jid=paris@example.com&stanza=m-1100", "waiting": "waiting",
-				"given-up": "devices", "connection": "find?q=juliet-Tablet",
-			} {
-				s.do(chromedp.EmulateViewport(width, 800), goTo(s.url+path), ready("main"))
-				s.do(chromedp.EmulateViewport(width,
-					eval[int64](s, `document.documentElement.scrollHeight`)))
-				s.shot(fmt.Sprintf("day-%s-%d%s", name, width, theme))
-			}
-		}
-	}
 }

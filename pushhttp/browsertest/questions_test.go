@@ -58,7 +58,7 @@ func TestOperatorsQuestions(t *testing.T) {
 			a.click(`.message .what a`)
 		},
 			[]string{"Phone: disabled", "its push service no longer accepted notifications for it",
-				"Ask the user to open the app. This switches notifications on again."}, ""},
+				"Ask the user to open the app."}, ""},
 		{"Which of her devices get nothing, and since when?", func(a *asker) {
 			a.lookUp("juliet@example.com")
 		},
@@ -78,7 +78,10 @@ func TestOperatorsQuestions(t *testing.T) {
 			a.click(`.message .what a`)
 		},
 			[]string{"The device may have shown this message twice. The push service did not answer the notification of 11:00:00"}, ""},
-		{"Why did it come late?", func(a *asker) { a.lookUp("m-1403") },
+		{"Why did it come late?", func(a *asker) {
+			a.lookUp("m-1403")
+			a.shot("readme") // for screenshot.sh
+		},
 			[]string{"Work phone: 13 s late", "2 tries failed: wait/resource-constraint."}, ""},
 		{"Why does it say only “New Message!”?", func(a *asker) {
 			a.lookUp("m-0700")

@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")"
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
-PUSH_REQUIRE_PEERS=1 PUSH_SCREENSHOTS="$dir" go test -count=1 -run TestGallery .
+PUSH_REQUIRE_PEERS=1 PUSH_SCREENSHOTS="$dir" go test -count=1 -run TestOperatorsQuestions .
 if command -v pngquant >/dev/null; then
 	pngquant --force --output ../story.png 32 "$dir/readme.png"
 else

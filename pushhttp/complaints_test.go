@@ -1,0 +1,245 @@
+package pushhttp
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// This file stages the complaints with which docs/runbook.md begins, and reads
+// their causes and remedies on the pages.
+
+const userPage = "account?jid=" + juliet
+
+// stage is a server with pushhost, on which Juliet has an account.
+type stage struct {
+	*scene
+	host     *pushhost.Host
+	replies  answering // by device token
+	messages int
+}
+
+// onStage runs a test in virtual time, which begins at midnight.
+func onStage(t *testing.T, cfg push.Config, test func(s *stage)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := new(stage)
+		cfg.Host = "example.com"
+		cfg.Publisher = push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+			return s.replies.to(n.Node)
+		})
+		host, _, err := pushhost.New(cfg, func(cfg push.Config) (*push.Engine, error) {
+			s.scene = startWith(t, cfg)
+			return s.Engine, nil
+		})
+		require.NoError(t, err)
+		s.host = host
+		defer host.Close(t.Context())
+		test(s)
+	})
+}
+
+// login opens a session, which enables push unless the token is empty.
+func (s *stage) login(resource, token string) *pushhost.Session {
+	c := s.host.Open(pushhost.Client{JID: juliet + "/" + resource})
+	if token != "" {
+		c.ToClient(c.FromClient(pushhost.XML(`<iq type="set" id="1">
+			<enable xmlns="urn:xmpp:push:0" jid="` + appServer + `" node="` + token + `"/></iq>`)))
+	}
+	time.Sleep(time.Second)
+	return c
+}
+
+// manageStream turns on stream management.
+func manageStream(c *pushhost.Session) {
+	c.FromClient(pushhost.XML(`<enable xmlns="urn:xmpp:sm:3" resume="true"/>`))
+	c.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" resume="true" id="1"/>`))
+}
+
+// sleepInRoom returns the hibernated session of a phone that is in a room.
+func (s *stage) sleepInRoom() *pushhost.Session {
+	c := s.login("phone", "token")
+	c.FromClient(pushhost.XML(`<presence to="ball@rooms.example.net/Juliet">
+		<x xmlns="http://jabber.org/protocol/muc"/></presence>`))
+	c.ToClient(pushhost.XML(`<presence from="ball@rooms.example.net/Juliet">
+		<x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`))
+	manageStream(c)
+	c.Disconnected()
+	return c
+}
+
+// write archives a message of Romeo, passes it to the sessions, and waits for a
+// minute. It returns the address of the message's page.
+func (s *stage) write(sessions ...*pushhost.Session) string {
+	return s.writeAs(`type="chat" from="romeo@example.net/orchard"`, sessions...)
+}
+
+// writeAs is like write for a message with the given attributes.
+func (s *stage) writeAs(attributes string, sessions ...*pushhost.Session) string {
+	s.messages++
+	id := fmt.Sprint("m", s.messages)
+	xml := fmt.Appendf(nil, `<message %s to=%q><body>Hi</body></message>`, attributes, juliet)
+	message := pushhost.XML(pushhost.AddStanzaID(xml, juliet, id))
+	s.host.Message(juliet, id, message)
+	for _, c := range sessions {
+		c.ToClient(message)
+	}
+	time.Sleep(time.Minute)
+	return pageURL("story", "jid", juliet, "stanza", id)
+}
+
+func (s *stage) shows(page string, texts ...string) {
+	s.t.Helper()
+	synctest.Wait()
+	for _, text := range texts {
+		assert.Contains(s.t, s.says(page), text)
+	}
+}
+
+func (s *stage) lacks(page string, texts ...string) {
+	s.t.Helper()
+	synctest.Wait()
+	require.Equal(s.t, 200, s.get(page).Code)
+	for _, text := range texts {
+		assert.NotContains(s.t, s.says(page), text)
+	}
+}
+
+func TestComplaintNeverEnabled(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.shows(userPage, "no device of theirs has notifications switched on")
+		s.login("phone", "").Close()
+		s.shows(userPage, "No device has notifications switched on", switchOn)
+		page := s.write()
+		s.shows(page, switchOn)
+		s.login("phone", "token")
+		s.lacks(page, switchOn)
+	})
+}
+
+func TestComplaintServiceRefused(t *testing.T) {
+	policy := push.Policy{AllowedServices: "push.example.org"}
+	onStage(t, push.Config{Policy: policy}, func(s *stage) {
+		s.shows(s.write(), "check that the setting AllowedServices lists")
+		s.login("phone", "token").Close()
+		for _, page := range []string{s.write(), userPage} {
+			s.shows(page, "add it to the setting AllowedServices", "off and on")
+			s.lacks(page, switchOn)
+		}
+	})
+}
+
+func TestComplaintNotReached(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.replies.set("token", fmt.Errorf("%w: connection refused", push.ErrNotReached))
+		page := s.write()
+		s.shows(page, "could not reach the push service", "connection refused", "DNS records")
+		s.lacks(page, "battery saving")
+	})
+}
+
+var errStaleToken = &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+
+func TestComplaintStaleToken(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "old").Close()
+		s.replies.set("old", errStaleToken)
+		s.shows(s.write(), "says that phone is gone", openApp)
+		s.login("phone", "new").Close()
+		s.write()
+		s.shows(userPage, "just switch off this one")
+	})
+}
+
+func TestComplaintImportedDevice(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.enable(juliet, phone) // without a resource
+		s.replies.set(phone.Node, errStaleToken)
+		s.write()
+		page := s.write()
+		s.shows(page, "had disabled phone", openApp)
+		s.replies.set(phone.Node, nil)
+		s.login("iPhone", "").Close()
+		time.Sleep(time.Hour)
+		s.shows(userPage, "gets one more try")
+		s.shows(s.write(), "1 device was notified")
+		s.lacks(page, openApp)
+	})
+}
+
+func TestComplaintDeadConnection(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		page := s.write(s.login("phone", "token"))
+		s.shows(page, "its connection is dead", "only with stream management")
+		c := s.login("phone", "token")
+		manageStream(c)
+		s.shows(s.write(c), "30 s late", "its connection was dead", "is then normal")
+	})
+}
+
+func TestComplaintSilentRoom(t *testing.T) {
+	const lookUp = userPage + "&at=2000-01-01T"
+	onStage(t, push.Config{}, func(s *stage) {
+		c := s.sleepInRoom()
+		time.Sleep(10 * time.Minute)
+		c.Close()
+		time.Sleep(time.Hour)
+		s.shows(userPage, "phone left its group chats at 00:10", "asleep for 10 min",
+			"open the app", "the server’s own limits")
+
+		c = s.sleepInRoom()
+		s.lacks(userPage, "group chat")
+		s.lacks(lookUp+"00:05", "group chat")
+		s.shows(lookUp+"00:40", "phone left its group chats at 00:10")
+		time.Sleep(s.Policy().MaxResume)
+		c.Close()
+		s.shows(userPage, "raise the setting MaxResume")
+
+		s.login("phone", "token").Close()
+		s.shows(userPage, "probably in no group chat", "open the app")
+		s.lacks(userPage, "left its group chats")
+	})
+}
+
+func TestComplaintSwallowed(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		page := s.write()
+		s.shows(page, "permission", "battery saving")
+		s.lacks(page, "The phone rang")
+	})
+	onStage(t, push.Config{Policy: push.Policy{NoStandIn: true}}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.shows(s.write(), "because of the setting NoStandIn")
+	})
+}
+
+func TestComplaintReinstalled(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone.a1", "old").Close()
+		s.login("phone.b2", "new").Close()
+		s.shows(s.write(), "reinstalled", "switch off the older device, phone.a1")
+		s.login("phone.a1", "").Close() // so it is another phone
+		s.lacks(s.write(), "reinstalled")
+	})
+}
+
+func TestComplaintTooManyAlerts(t *testing.T) {
+	const fromRoom = `type="groupchat" from="ball@rooms.example.net/Tybalt"`
+	onStage(t, push.Config{}, func(s *stage) {
+		c := s.sleepInRoom()
+		s.writeAs(fromRoom, c)
+		s.shows(s.writeAs(fromRoom, c), "Try ChatInterval=2m")
+		page := s.write(c, s.login("desktop", ""))
+		s.shows(page, "Try Grace=3m")
+		s.lacks(page, "ChatInterval")
+	})
+}
