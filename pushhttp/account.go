@@ -49,6 +49,8 @@ type accountPage struct {
 	enable   *line    // see Handler.failedEnable
 	sought   *message // the message nearest to the time that was looked up
 	wrong    int      // the number of messages with a problem in the minute of sought
+	// leftRooms is set if a device has left its rooms; see explainRooms.
+	leftRooms *trouble
 	// Unavailable is set if the registrations could not be read. Deferred is
 	// the number of events that wait for the registrations. These events are
 	// not on the page.
@@ -449,7 +451,7 @@ func (v *accountPage) isWell() bool {
 		}
 		on = on || d.isOn()
 	}
-	return on && len(v.Refused) == 0 && v.enable == nil && v.Deferred == 0
+	return on && len(v.Refused) == 0 && v.enable == nil && v.leftRooms == nil && v.Deferred == 0
 }
 
 // maxColumns limits the device columns of the table of messages. If the
@@ -480,6 +482,9 @@ func (v *accountPage) headlines(missed bool) {
 	}
 	if v.enable != nil {
 		v.addTrouble(v.enable.enableTrouble())
+	}
+	if v.leftRooms != nil {
+		v.addTrouble(*v.leftRooms)
 	}
 	const noDevice = "No device has notifications switched on"
 	notified := "Notifications are on for " + plural(on, "device")
@@ -571,6 +576,7 @@ func nearestMinute(all []*message, at time.Time) []*message {
 // wrong in the minute that was looked up, that comes first.
 func (a *accountInfo) summary(v *accountPage) {
 	v.Told = ownerNote(a.owner)
+	v.explainRooms(a)
 	if v.sought == nil && v.Filter.Sought() && len(v.Unkept) == 0 {
 		v.Told.then("No message, call or wake-up was seen" + v.Node + " around that time.")
 	}
@@ -593,7 +599,6 @@ func (a *accountInfo) summary(v *accountPage) {
 		return !m.silent && m.missed()
 	})
 	v.headlines(missed)
-	v.explainRooms(a)
 	v.explainNoDevice(a)
 	if v.wrong > 0 {
 		head := phrase("*"+plural(v.wrong, "message")+" had a problem* at %v", v.sought.at)

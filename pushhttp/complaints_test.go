@@ -202,6 +202,9 @@ func TestComplaintSilentRoom(t *testing.T) {
 		time.Sleep(s.Policy().MaxResume)
 		c.Close()
 		s.shows(userPage, "raise the setting MaxResume")
+		desktop := s.login("desktop", "") // it may be in the room
+		s.lacks(userPage, "left its group chats")
+		desktop.Close()
 
 		s.login("phone", "token").Close()
 		s.shows(userPage, "probably in no group chat", "open the app")

@@ -33,7 +33,7 @@ func (a *accountInfo) hints(m *message) (all []hint) {
 			}
 		}
 	}
-	add("The phone showed nothing", explainSwallowed)
+	add("The phone showed nothing", a.explainSwallowed)
 	add("The phone rang late", a.explainDeadConnection)
 	add("The phone rang twice", a.explainReinstall)
 	if m.kind != kindCall { // no setting holds a call back
@@ -49,11 +49,11 @@ func (f *delivery) hasAlerted() bool {
 	return f != nil && !f.of.silent && f.publish.accepted() && f.publish.class != push.ClassPlain
 }
 
-func explainSwallowed(*delivery) sentence {
-	return phrase("The push service accepted the notification, so the phone has probably " +
-		"held it back. Ask the user to check that the app has permission to show " +
-		"notifications, that battery saving does not restrict the app, and that the " +
-		"phone’s own “do not disturb” is off.")
+func (a *accountInfo) explainSwallowed(f *delivery) sentence {
+	return phrase("The push service accepted the notification for %v, so that device has "+
+		"probably held it back. Ask the user to check that the app has permission to show "+
+		"notifications, that battery saving does not restrict the app, and that the "+
+		"phone’s own “do not disturb” is off.", a.names.of(f.key))
 }
 
 func (a *accountInfo) explainDeadConnection(f *delivery) sentence {
@@ -138,7 +138,7 @@ func suggest(example string, value time.Duration) string {
 // explainNoDevice adds a hint for a user without a device, unless the page
 // already has the advice.
 func (v *accountPage) explainNoDevice(a *accountInfo) {
-	if len(a.status.Registrations) > 0 || v.Unavailable || a.enable != nil {
+	if len(a.status.Registrations) > 0 || v.Unavailable || v.enable != nil {
 		return
 	}
 	if advice := a.enableAdvice(); !strings.Contains(v.Told.String(), advice) {
@@ -153,8 +153,9 @@ const roomsNeedSession = "Most group chats send nothing to this server while non
 	"Ask the user to open the app, so that it joins them again."
 
 // explainRooms says which device is in no room, because it has no session. It
-// describes the time that was looked up, or else the present. If the history
-// shows that the device has left rooms, that is a headline, and else a hint.
+// describes the time that was looked up, or else the present. The result is a
+// headline if the history shows that the device has left rooms, and the user
+// has no other session that may be in them. Otherwise it is a hint.
 func (v *accountPage) explainRooms(a *accountInfo) {
 	if a.owner != "" {
 		return
@@ -166,14 +167,16 @@ func (v *accountPage) explainRooms(a *accountInfo) {
 		if !d.isOn() || t.state(d.key()) == "" || t.sessionWhere(isBound) != nil {
 			continue
 		}
-		if sleep := t.device(d.key()).inRooms; !sleep.expired.IsZero() {
-			v.addTrouble(sleep.trouble(d.Name, a.policy()))
-			v.Hints = nil
-			return
+		sleep := t.device(d.key()).inRooms
+		if sleep.expired.IsZero() || len(t.sessions) > 0 {
+			text := phrase("%v had no connection that this server knows of, "+
+				"so it was probably in no group chat. "+roomsNeedSession, d.Name)
+			v.Hints = []hint{{"A group chat was silent", text}}
+			continue
 		}
-		text := phrase("%v had no connection that this server knows of, "+
-			"so it was probably in no group chat. "+roomsNeedSession, d.Name)
-		v.Hints = []hint{{"A group chat was silent", text}}
+		v.leftRooms = new(sleep.trouble(d.Name, a.policy()))
+		v.Hints = nil
+		return
 	}
 }
 

@@ -280,8 +280,8 @@ func saidIn(n *push.Notification, p *push.Policy) string {
 	case n.Body == "":
 		return "The notification contained no text. Some push services then do not alert the user."
 	}
-	return "The notification only said “New Message!” or something similar, so the app has to " +
-		"fetch the text. The setting IncludeBody sends unencrypted texts to push services."
+	return "The notification only said “New Message!” or something similar, " +
+		"so the app has to fetch the text."
 }
 
 // Explanation describes what happened to a message for each device of its
