@@ -565,9 +565,9 @@ func subjectAndNeeds(ev Event) (SessionID, needs) {
 	case ArchiveAdded:
 		return SessionID{Account: e.Account}, needsRegistrations | needsOtherNodes
 	case Offline:
-		return SessionID{Account: e.Account}, needsRegistrations
+		return SessionID{Account: e.Account}, needsRegistrations | needsOtherNodes
 	case RoomMessage:
-		return SessionID{Account: e.Account}, needsRegistrations
+		return SessionID{Account: e.Account}, needsRegistrations | needsOtherNodes
 	case Ping:
 		return SessionID{Account: e.Account}, needsRegistrations
 	case AffiliationNone:

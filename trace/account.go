@@ -210,13 +210,10 @@ func (r *Replay) applyClaims(rec *Record) {
 // reply are treated as answered, so that they do not count towards the limits
 // of their push services any more.
 func (r *Replay) forget(a *account, now time.Time) {
-	for k := range a.flights {
-		r.service(k.Service).gate.End("", push.Reply{}, now)
+	for k, f := range a.flights {
+		r.service(k.Service).freeSlot(f.slot, a.name, push.Reply{}, false, now)
 	}
 	r.queue.Set(&a.node, time.Time{})
-	// The ready list of a service can still refer to a.
-	a.Account = push.NewAccount(a.name, r.policy, nil)
-	a.flights = nil
 	delete(r.accounts, a.name)
 }
 

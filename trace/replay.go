@@ -11,6 +11,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/sendqueue"
 )
 
 // Replay decides the events of a trace, using the times in the trace. The same
@@ -72,9 +74,7 @@ type account struct {
 	name    string
 	node    node
 	flights map[push.Key]*flight
-	// lastPrune is when Prune was called last. It is not used for recordings.
-	lastPrune time.Time
-	// pruneAt is the time of the recorded Engine's next call of Prune, or zero.
+	// pruneAt is the time of an Engine's next call of Prune, or zero.
 	pruneAt time.Time
 	// changedAt is when the recorded Engine has last changed the account, at a
 	// line or with its timer.
@@ -103,23 +103,19 @@ type account struct {
 type flight struct {
 	notification  push.Notification
 	sentAt        time.Time
-	replyDeadline time.Time // when to stop waiting for the reply, or zero
+	replyDeadline time.Time          // when to stop waiting for the reply, or zero
+	slot          *sendqueue.Publish // nil for a recorded publish
 }
 
 // service is the state of a push service in a replay.
 type service struct {
-	gate      *push.Service // limits the publishes in flight
-	node      node
-	readyKeys []readyKey // the registrations that wait for gate, oldest first
+	gate  *push.Service // limits the publishes in flight
+	node  node
+	name  string
+	queue sendqueue.Queue // the registrations that wait for gate
 	// unadmitted counts the recorded publishes that gate has refused. It has
 	// still subtracted each of them when the reply came.
 	unadmitted int
-}
-
-// readyKey identifies a registration whose notification is due.
-type readyKey struct {
-	a *account
-	k push.Key
 }
 
 // NewReplay returns a Replay that calls the function output for each line of
@@ -162,7 +158,7 @@ func (r *Replay) Services() []push.ServiceStatus {
 		list = append(list, push.ServiceStatus{
 			Service:  name,
 			InFlight: s.gate.InFlight() + s.unadmitted,
-			Waiting:  len(s.readyKeys),
+			Waiting:  s.queue.Waiting(),
 			Broken:   s.gate.Broken(),
 		})
 	}
@@ -292,6 +288,7 @@ func (r *Replay) Advance(now time.Time) {
 			continue
 		}
 		a := n.account
+		a.pruneIfDue(at)
 		for _, k := range overdueReplies(a.flights, at) {
 			r.endPublish(a, k, push.Reply{Missing: true}, at)
 		}
@@ -347,14 +344,9 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	}
 	a := r.account(name)
 	facts := push.Facts{Now: now, Number: rec.Number}
-	if r.replies == recordedPublishes {
-		if a.Idle(now) { // the server has removed the account from memory
-			a.Account = push.NewAccount(name, r.policy, a.Registrations())
-			a.startUnknown = false
-		}
-	} else if now.Sub(a.lastPrune) > time.Hour { // an Engine uses a timer
-		a.Prune(now)
-		a.lastPrune = now
+	if a.Idle(now) { // the server has removed the account from memory
+		a.Account = push.NewAccount(name, r.policy, a.Registrations())
+		a.startUnknown = false
 	}
 	if rec.Decided != nil {
 		facts.Chats = rec.Decided.Answers.Chats
@@ -374,19 +366,19 @@ func (r *Replay) handleEvent(rec *Record, now time.Time) {
 	if rec.Decided != nil && canNotify(rec.Type) {
 		r.compareDecision(a, rec)
 	}
-	if _, gone := rec.Event.(push.AccountRemoved); gone && r.replies != recordedPublishes {
-		r.forget(a, now)
-		return
-	}
 	r.publishDue(a, now)
+	_, isRemoved := rec.Event.(push.AccountRemoved)
+	if isRemoved && r.replies != recordedPublishes && a.Idle(now) {
+		r.forget(a, now)
+	}
 }
 
 // addFlight records that the publish of r.lastSent has no reply yet.
-func (r *Replay) addFlight(a *account, now, replyDeadline time.Time) {
+func (r *Replay) addFlight(a *account, now, replyDeadline time.Time, slot *sendqueue.Publish) {
 	if a.flights == nil {
 		a.flights = make(map[push.Key]*flight)
 	}
-	a.flights[r.lastSent.Key] = &flight{r.lastSent, now, replyDeadline}
+	a.flights[r.lastSent.Key] = &flight{r.lastSent, now, replyDeadline, slot}
 }
 
 // publishDue publishes the notifications of an account that are due, and sets
@@ -399,18 +391,27 @@ func (r *Replay) publishDue(a *account, now time.Time) {
 	r.keys = a.Due(now, r.keys[:0], &r.dueEffects)
 	r.reportEffects(a, &r.dueEffects, now)
 	for _, k := range r.keys {
-		s := r.service(k.Service)
-		s.readyKeys = append(s.readyKeys, readyKey{a, k})
+		if f := a.flights[k]; f != nil { // a more urgent notification overtakes it
+			f.replyDeadline = now
+			continue
+		}
+		device := sendqueue.Device{Account: a.name, Node: k.Node}
+		lane := probe.Lane(a.Account, k.Service, k.Node, now)
+		r.service(k.Service).queue.Add(device, lane, false)
 	}
 	for _, k := range r.keys {
 		r.publishReady(r.service(k.Service), now)
 	}
-	r.setDeadline(a)
+	r.setDeadline(a, now)
 }
 
 // setDeadline sets the time at which Advance must process the account.
-func (r *Replay) setDeadline(a *account) {
-	next := a.Next()
+func (r *Replay) setDeadline(a *account, now time.Time) {
+	a.schedulePrune(now)
+	next := deadline.Earlier(a.Next(), a.pruneAt)
+	if !next.IsZero() && next.Before(now) { // the notification has waited for another one
+		next = now
+	}
 	for _, f := range a.flights {
 		next = deadline.Earlier(next, f.replyDeadline)
 	}
@@ -420,49 +421,61 @@ func (r *Replay) setDeadline(a *account) {
 func (r *Replay) service(name string) *service {
 	s := r.services[name]
 	if s == nil {
-		s = &service{gate: push.NewService(r.policy)}
+		s = &service{gate: push.NewService(r.policy), name: name}
+		s.queue.Gate = s.gate
+		s.queue.Slots = s.gate.Limit()
 		s.node.service = s
 		r.services[name] = s
 	}
 	return s
 }
 
-// publishReady publishes ready notifications as fast as the service accepts
-// them. Unlike an Engine, it tries a broken service with one publish at a time.
+// freeSlot ends a publish. The slot is nil if the publish is a recorded one.
+func (s *service) freeSlot(slot *sendqueue.Publish, account string, reply push.Reply,
+	overtaken bool, now time.Time) {
+	result := sendqueue.Missing
+	switch {
+	case overtaken, reply.Vetoed != "", reply.Failure == push.ErrUnsendable:
+		result = sendqueue.Unsent
+	case reply.Answered(), reply.Failure == push.ErrNoWayBack:
+		result = sendqueue.Answered
+	}
+	if slot == nil || s.queue.End(slot, result, now) {
+		s.gate.End(account, reply, now)
+	}
+}
+
+// publishReady publishes the notifications that get a slot of the service.
 func (r *Replay) publishReady(s *service, now time.Time) {
-	for len(s.readyKeys) > 0 {
-		ok, at := s.gate.Admit(now)
-		if !ok {
+	for {
+		slot, at := s.queue.Next(now)
+		if slot == nil {
 			r.queue.Set(&s.node, at)
 			return
 		}
-		f := s.readyKeys[0]
-		if len(s.readyKeys) > 1 {
-			s.readyKeys = s.readyKeys[1:]
-		} else {
-			s.readyKeys = s.readyKeys[:0] // keep the memory for later
-		}
+		a := r.account(slot.Account)
+		k := push.Key{Service: s.name, Node: slot.Node}
 		e := &r.sendEffects
 		e.Reset()
-		n, ok := f.a.Begin(f.k, now, e)
-		r.reportEffects(f.a, e, now)
+		n, ok := a.Begin(k, now, e)
+		r.reportEffects(a, e, now)
 		switch {
 		case !ok:
-			s.gate.Cancel()
+			s.queue.End(slot, sendqueue.Unsent, now)
 		case r.replies == tracedReplies:
 			r.outputPublish(n, now)
-			r.addFlight(f.a, now, now.Add(r.replyTimeout()))
+			r.addFlight(a, now, now.Add(r.replyTimeout()), slot)
 		default:
 			r.outputPublish(n, now)
 			e.Reset()
-			res := f.a.End(f.k, push.Reply{}, now, e)
-			s.gate.End(n.Account, push.Reply{}, now)
+			res := a.End(k, push.Reply{}, now, e)
+			s.freeSlot(slot, a.name, push.Reply{}, false, now)
 			if r.observer.Replied != nil {
 				r.observer.Replied(now, &r.lastSent, push.Reply{}, res, 0)
 			}
-			r.reportEffects(f.a, e, now)
+			r.reportEffects(a, e, now)
 		}
-		r.setDeadline(f.a)
+		r.setDeadline(a, now)
 	}
 }
 
@@ -504,7 +517,7 @@ func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.T
 		a.addTooOld(&r.replyEffects, now)
 	}
 	s := r.service(k.Service)
-	s.gate.End(a.name, reply, now)
+	s.freeSlot(f.slot, a.name, reply, res.Overtaken, now)
 	if !reply.OK() {
 		r.outputFailure(a, k, reply, res, now)
 	}
@@ -514,7 +527,7 @@ func (r *Replay) endPublish(a *account, k push.Key, reply push.Reply, now time.T
 	r.reportEffects(a, &r.replyEffects, now)
 	if r.replies != recordedPublishes {
 		r.publishReady(s, now)
-		r.setDeadline(a)
+		r.setDeadline(a, now)
 	}
 	return res
 }
@@ -704,10 +717,7 @@ func (r *Replay) catchUp(a *account, now time.Time) {
 			at = a.changedAt
 		}
 		a.changedAt = at
-		if at.Equal(a.pruneAt) {
-			a.pruneAt = time.Time{}
-			a.Prune(at)
-		}
+		a.pruneIfDue(at)
 		e := &r.dueEffects
 		e.Reset()
 		a.queueDue(at, e)
@@ -752,6 +762,14 @@ func (a *account) schedulePrune(now time.Time) {
 		return
 	}
 	a.pruneAt = deadline.Earlier(a.pruneAt, a.NextPrune(now))
+}
+
+// pruneIfDue calls Prune if the time that schedulePrune has chosen has come.
+func (a *account) pruneIfDue(now time.Time) {
+	if !a.pruneAt.IsZero() && !now.Before(a.pruneAt) {
+		a.pruneAt = time.Time{}
+		a.Prune(now)
+	}
 }
 
 // canNotify reports whether events of this type can cause a notification. The
@@ -845,7 +863,7 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 		svc.unadmitted++
 	}
 	r.outputPublish(n, now)
-	r.addFlight(a, now, time.Time{})
+	r.addFlight(a, now, time.Time{}, nil)
 }
 
 // recordedDrop handles a recorded drop. It checks that the replay also drops

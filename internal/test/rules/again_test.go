@@ -3,13 +3,20 @@ package rules
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
+	"strings"
+	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
+
+// decideAgain is a hook for play that adds the checks of story.again.
+func decideAgain(s *story) { s.sim.before = s.again }
 
 // again decides each event of a scenario twice more, with accounts that are
 // restored from a snapshot. The first one gets the host's answers that the
@@ -63,5 +70,24 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 			f.Chats = append(f.Chats, c)
 		}
 		decide(f, "replay with all information of the host", d)
+	}
+}
+
+// TestSnapshotsAreWhole plays the restarts of the scenarios on Accounts, which
+// then keep their sessions, as in a cluster. That must change nothing, except
+// that a snapshot has neither the host's answers nor the texts of messages.
+func TestSnapshotsAreWhole(t *testing.T) {
+	testenv.Slow(t)
+	differs := regexp.MustCompile(`.*asked about .*\n|.* (restart|later)\n|"message":"[^"]*"`)
+	results := func(t *testing.T, text string) []string {
+		return strings.Split(differs.ReplaceAllString(play(t, text, nil), ""), "\n")
+	}
+	for name, text := range scenarios(t) {
+		if restarts.MatchString(text) {
+			t.Run(name, func(t *testing.T) {
+				without := strings.ReplaceAll(text, " restart\n", " later\n")
+				compare(t, results(t, without), results(t, text))
+			})
+		}
 	}
 }

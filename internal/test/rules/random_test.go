@@ -62,7 +62,7 @@ func TestRandomCalls(t *testing.T) {
 	}
 	for seed := range seeds {
 		text := randomCalls(rand.New(rand.NewPCG(seed, 0)))
-		play(t, text, nil, decideOnce, func(s *story) {
+		play(t, text, nil, func(s *story) {
 			publishes := map[time.Time]int{}
 			s.sim.sent = func(f *flight) {
 				require.NotZero(t, f.n.Count, "a publish is empty in\n%s", text)

@@ -1,18 +1,14 @@
-// Package rules tests the business rules with scenarios and random stories. It
-// is a small package of its own, so that it builds quickly after a rule has
-// changed.
 package rules
 
 import (
 	"bytes"
 	"flag"
+	"maps"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -25,8 +21,6 @@ import (
 var update = flag.Bool(
 	"update", false, "write what the scenarios of testdata/rules give into them, and into examples/vectors/vectors.jsonl; read the diff before you commit it")
 
-var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-
 // TestRules runs the scenarios of testdata/rules. Each line is an action at a
 // time. The indented lines below it are its results.
 //
@@ -34,6 +28,8 @@ var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 //	policy Delay=2s                 Calls Policy.Set for each word.
 //	stanza omemo1 <message …        Defines a stanza.
 //	stored n1 errors=2              Adds a registration before the start.
+//	alone WHY                       No Engine can play the scenario.
+//	storeless                       The Engine has no Store.
 //	show replies                    Also prints successful replies, and
 //	                                calls of the store.
 //	0s   open s1 client=c           An event at a time.
@@ -59,71 +55,78 @@ var newYear = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 //	restored s1 n1 client=c hibernated=1 extended=1 superseded=1,
 //	acknowledged s1 msg1, hibernate s1 inroom=yes|no
 //
-// These actions control the push services. "answers [SERVICE] REPLY" sets the
-// reply to all later publishes. "answer n1 REPLY" answers the publish in
+// These actions control the push services. "answers [SERVICE|NODE] REPLY" sets
+// the reply to all later publishes. "answer n1 REPLY" answers the publish in
 // flight. REPLY is ok, none (no reply in time), lost (an error at once),
 // not-reached and no-way-back (see Failure), TYPE/CONDITION, veto:TEXT, or
 // quiet-until:TIME, with which the host delays everything except calls. With
-// all-quiet-until:TIME, and in "answer", it delays calls too. The suffix
-// +13 means that the service has accepted the first and the third part.
+// all-quiet-until:TIME, and in "answer", it delays calls too. With undecided,
+// the host's Vetoer waits for "answer". The suffix +13 means that the service
+// has accepted the first and the third part.
 //
 // These actions control the host, and apply to all later events: "veto n1|msg1
 // TEXT", "elsewhere n1 …", "wishes {…}" for the settings in requests to enable
 // push, and "chat JID {…}" for the information about a chat. With "chat JID
 // fails", the host cannot return it.
 //
-// "operator n1" enables a registration without a session. remove, reload,
-// flush, abandon and prune call methods of the Account. With "unread", juliet's
-// registrations are only read by load. restart replaces the account by one that
-// is restored from a snapshot, as after a restart of the server.
+// "operator n1" enables a registration without a session. "remove n1" and
+// "reload n1 n2" change the Store without an event. With "unread", juliet's
+// registrations are not read before load. prune prints whether the account can
+// leave memory. restart closes the Engine, starts another one, and restores the
+// account's sessions. "restart bare" keeps only the registrations. flush and
+// abandon call the methods of the Account.
 //
 // Events are numbered from 1. Publishes and drops list the numbers of their
 // events.
 func TestRules(t *testing.T) {
 	testenv.Slow(t)
-	files, err := filepath.Glob("testdata/rules/*.txt")
-	require.NoError(t, err)
-	require.NotEmpty(t, files)
+	texts := scenarios(t)
 	var all strings.Builder
 	var vs bytes.Buffer
 	told := 0
-	for _, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
-			text, err := os.ReadFile(file)
-			require.NoError(t, err)
-			got, v := play(t, string(text), nil)
-			all.WriteString(got)
-			v.write(&vs, file)
-			told++
+	for _, name := range slices.Sorted(maps.Keys(texts)) {
+		t.Run(name, func(t *testing.T) {
+			text := texts[name]
+			var v vectors
 			if *update {
-				again, _ := play(t, string(text), nil)
-				require.Equal(t, got, again, "a second run had another result")
-				require.NoError(t, os.WriteFile(file, []byte(got), 0o644))
-				return
+				text = updated(t, text, decideAgain, v.begin)
+				require.NoError(t, os.WriteFile("testdata/rules/"+name+".txt", []byte(text), 0o644))
+			} else {
+				check(t, text, decideAgain, v.begin)
 			}
-			compare(t, strings.Split(string(text), "\n"), strings.Split(got, "\n"))
+			all.WriteString(text)
+			if !notInVectors.MatchString(text) {
+				v.write(&vs, name)
+			}
+			told++
 		})
 	}
-	if !t.Failed() && told == len(files) {
+	if !t.Failed() && told == len(texts) {
 		t.Run("every rule and reason occurs", func(t *testing.T) { occurs(t, all.String()) })
+		t.Run("few are alone", func(t *testing.T) {
+			assert.LessOrEqual(t, len(alone.FindAllString(all.String(), -1)), 25)
+		})
 		t.Run("vectors", func(t *testing.T) { current(t, vs.Bytes()) })
 	}
 }
 
-// compare reports the first different line.
-func compare(t *testing.T, want, got []string) {
-	for i := range max(len(want), len(got)) {
-		line := func(lines []string) string {
-			if i < len(lines) {
-				return lines[i]
-			}
-			return "(the end)"
-		}
-		if w, g := line(want), line(got); w != g {
-			t.Fatalf("line %d, after\n%s\nwant\n%s\ngot\n%s", i+1,
-				strings.Join(want[max(i-4, 0):min(i, len(want))], "\n"), w, g)
-		}
+// updated returns a scenario with its present results. If an Engine and the
+// Accounts disagree, these are the results of the Engine.
+func updated(t *testing.T, text string, hooks ...func(*story)) string {
+	ofAccounts := play(t, text, nil, hooks...)
+	if alone.MatchString(text) {
+		return ofAccounts
 	}
+	ofEngine := playOnEngine(t, text)
+	ordered := ofAccounts
+	if restarts.MatchString(text) {
+		ordered = restarts.Split(ofAccounts, 2)[0]
+		ordered += ofEngine.text[restarts.FindStringIndex(ofEngine.text)[0]:]
+	}
+	if ofEngine.difference(ordered) == "" {
+		return ordered
+	}
+	return ofEngine.text
 }
 
 // notInStories contains the rules and reasons that an Account never returns for

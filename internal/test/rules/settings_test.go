@@ -60,8 +60,8 @@ func dependsOn(t *testing.T, text, setting string) bool {
 	if p.Validate() != nil { // another setting needs this one
 		return false
 	}
-	got, _ := play(t, changed, nil, decideOnce)
-	return got != changed
+	want := word.ReplaceAllString(play(t, text, nil), "$1")
+	return play(t, changed, nil) != want
 }
 
 var (

@@ -1,10 +1,8 @@
 package rules
 
 import (
+	"hash/crc32"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -28,110 +26,12 @@ func TestRulesUnnormalizedAddresses(t *testing.T) {
 	if *update {
 		t.Skip("TestRules writes the scenarios that this test reads")
 	}
-	files, err := filepath.Glob("testdata/rules/*.txt")
-	require.NoError(t, err)
-	require.NotEmpty(t, files)
-	for i, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
-			text, err := os.ReadFile(file)
-			require.NoError(t, err)
-			got, _ := play(t, string(text), &speller{rand.New(rand.NewPCG(uint64(i), 1))})
-			compare(t, strings.Split(string(text), "\n"), strings.Split(got, "\n"))
-		})
-	}
-}
-
-// speller changes the spelling of addresses, as on servers that do not
-// normalise them. A nil speller changes nothing.
-type speller struct{ *rand.Rand }
-
-// account returns the name of an account. Its spelling is always the same.
-func (s *speller) account(user string) string {
-	if s == nil {
-		return user + "@example.com"
-	}
-	return strings.ToUpper(user[:1]) + user[1:] + "@Example.COM."
-}
-
-// jid returns an address in a different spelling.
-func (s *speller) jid(jid string) string {
-	bare, resource, full := strings.Cut(jid, "/")
-	if bare == "" {
-		return jid
-	}
-	b := []byte(bare)
-	for i := range b {
-		if 'a' <= b[i] && b[i] <= 'z' && s.IntN(2) == 0 {
-			b[i] -= 'a' - 'A'
-		}
-	}
-	if bare = string(b); s.IntN(3) == 0 && !strings.HasSuffix(bare, ".") {
-		bare += "."
-	}
-	if full {
-		return bare + "/" + resource
-	}
-	return bare
-}
-
-var addresses = regexp.MustCompile(`\b(from|to|by|jid)="[^":]+"`)
-
-// stanza changes the spelling of the addresses in a stanza's XML.
-func (s *speller) stanza(xml string) string {
-	if s == nil {
-		return xml
-	}
-	return addresses.ReplaceAllStringFunc(xml, func(attribute string) string {
-		name, value, _ := strings.Cut(attribute, `="`)
-		return name + `="` + s.jid(strings.TrimSuffix(value, `"`)) + `"`
+	eachScenario(t, func(t *testing.T, text string) {
+		seed := uint64(crc32.ChecksumIEEE([]byte(text)))
+		want := play(t, text, nil)
+		got := play(t, text, &speller{rand.New(rand.NewPCG(seed, 1))}, decideAgain)
+		compare(t, strings.Split(want, "\n"), strings.Split(got, "\n"))
 	})
-}
-
-// event changes the spelling of the addresses in an event. Some of them come
-// from the host itself.
-func (s *speller) event(ev Event) Event {
-	if s == nil {
-		return ev
-	}
-	stanza := func(st *Stanza) { st.From, st.To = s.jid(st.From), s.jid(st.To) }
-	switch e := ev.(type) {
-	case SessionOpen:
-		e.JID = s.jid(e.JID)
-		return e
-	case SessionRestored:
-		e.JID = s.jid(e.JID)
-		return e
-	case AckDelayed:
-		for i := range e.Stanzas {
-			stanza(&e.Stanzas[i])
-		}
-	case HibernationStart:
-		for i := range e.Stanzas {
-			stanza(&e.Stanzas[i])
-		}
-	case StanzaQueued:
-		stanza(&e.Stanza)
-		return e
-	case ArchiveAdded:
-		stanza(&e.Stanza)
-		return e
-	case Offline:
-		stanza(&e.Stanza)
-		return e
-	case RoomMessage:
-		stanza(&e.Stanza)
-		return e
-	case Groupchat:
-		stanza(&e.Stanza)
-		return e
-	case Displayed:
-		e.Chat = s.jid(e.Chat)
-		return e
-	case ChatChanged:
-		e.Chat = s.jid(e.Chat)
-		return e
-	}
-	return ev
 }
 
 // TestUnnormalizedAddresses tests addresses that the scenarios do not contain.

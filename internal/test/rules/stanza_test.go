@@ -36,7 +36,7 @@ func TestStanzaFields(t *testing.T) {
 	testenv.Slow(t)
 	var stanzas []Stanza
 	for _, text := range scenarios(t) {
-		play(t, text, nil, decideOnce, func(s *story) {
+		play(t, text, nil, func(s *story) {
 			s.sim.spell = func(ev Event) Event {
 				stanzas = append(stanzas, trace.Stanzas(ev)...)
 				return ev

@@ -6,14 +6,12 @@ import (
 	"fmt"
 	"hash/crc32"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
@@ -30,10 +28,6 @@ type vectors struct {
 	*story
 	w     *trace.Writer
 	lines []*vector
-	// ours is set if a scenario is about methods of this library, and not about
-	// the behaviour of a server.
-	ours bool
-	verb string // the action of the current line
 	// endpoints contains the random tokens of endpoints so far.
 	endpoints []string
 }
@@ -116,18 +110,14 @@ type outcome struct {
 	Reason  string   `json:"reason,omitempty"`
 }
 
-func newVectors(s *story) *vectors { return &vectors{story: s, w: trace.NewWriter(true)} }
+// notInVectors matches the lines of a scenario that a vector cannot express.
+var notInVectors = regexp.MustCompile(`(?m)^(alone|unread|\d\S* +(reload|remove|prune|restart))\b`)
 
-// line is called before a line of the scenario is run.
-func (v *vectors) line(verb string) {
-	v.verb = verb
-	v.ours = v.ours || slices.Contains([]string{
-		"load", "reload", "remove", "flush", "abandon", "prune", "restart",
-	}, verb)
-}
-
-// begin writes the first lines, and records all results from then on.
-func (v *vectors) begin() {
+// begin is a hook for play. It writes the first lines, and records all results
+// from then on.
+func (v *vectors) begin(s *story) {
+	v.story = s
+	v.w = trace.NewWriter(true)
 	policy, err := json.Marshal(trace.Policy(v.policy))
 	require.NoError(v.t, err)
 	v.lines = append(v.lines,
@@ -158,12 +148,7 @@ func (v *vectors) begin() {
 		effects(a, e)
 	}
 	v.sim.sent = func(f *flight) {
-		n := &f.n
-		v.then(&outcome{
-			Kind: "publish", User: n.Account, Service: n.Service, Node: n.Node,
-			Class: n.Class.String(), Count: n.Count, Unread: n.Unread, Try: n.Try,
-			Sender: n.Sender, Body: n.Body, Events: n.Events,
-		})
+		v.then(publishOutcome(v.time(v.sim.now), &f.n))
 		sent(f)
 	}
 	v.sim.replied = func(f *flight, res Result) {
@@ -175,6 +160,14 @@ func (v *vectors) begin() {
 			v.add(v.w.Reply(v.time(v.sim.now), f.a.name, f.k, reply, ""))
 		}
 		replied(f, res)
+	}
+}
+
+func publishOutcome(at time.Time, n *Notification) *outcome {
+	return &outcome{
+		At: at.UnixMilli(), Kind: "publish", User: n.Account, Service: n.Service, Node: n.Node,
+		Class: n.Class.String(), Count: n.Count, Unread: n.Unread, Try: n.Try,
+		Sender: n.Sender, Body: n.Body, Events: n.Events,
 	}
 }
 
@@ -195,6 +188,10 @@ func (v *vectors) stamped(text string) string {
 
 var stamps = regexp.MustCompile(`stamp="([^"]*)"`)
 
+// hiddenKeys matches the keys that a recording hides. An Engine accepts only a
+// key of the right length.
+var hiddenKeys = regexp.MustCompile(`"(key|auth)":"secret"`)
+
 var endpointTokens = regexp.MustCompile(`"endpoint":"[^"]*"`)
 
 // numberEndpoint replaces a random token, so that each run gives the same file.
@@ -209,6 +206,7 @@ func (v *vectors) numberEndpoint(field []byte) []byte {
 func (v *vectors) add(data []byte) *vector {
 	l := new(vector)
 	data = endpointTokens.ReplaceAllFunc(data, v.numberEndpoint)
+	data = hiddenKeys.ReplaceAll(data, []byte(`"$1":"sixteen byte key"`))
 	in := json.NewDecoder(bytes.NewReader(data))
 	in.DisallowUnknownFields()
 	require.NoError(v.t, in.Decode(l), "%s", data)
@@ -262,11 +260,7 @@ func (v *vectors) affected(a *simAccount, e *Effects) {
 }
 
 // write writes the scenario to to.
-func (v *vectors) write(to *bytes.Buffer, file string) {
-	if v.ours {
-		return
-	}
-	name := strings.TrimSuffix(filepath.Base(file), ".txt")
+func (v *vectors) write(to *bytes.Buffer, name string) {
 	// In a trace, a new start time means that all state is discarded.
 	v.lines[0].Scenario, v.lines[0].Started = name, 1+int(crc32.ChecksumIEEE([]byte(name))>>1)
 	out := json.NewEncoder(to)
@@ -290,35 +284,51 @@ func current(t *testing.T, got []byte) {
 	}
 }
 
-// notReplayed contains scenarios in which a trace.Replay makes one different
-// Decision, with the reason.
-var notReplayed = map[string]string{
-	"story-call-in-flight": "a Replay waits for each reply; an Engine does not when a call ends",
-	"story-flood":          "after eight days a Replay has forgotten what it notified of",
-}
-
-// TestReplayVectors replays the vectors from the file alone. The Decisions must
-// be the same.
+// TestReplayVectors replays the vectors from the file alone, as pushreplay
+// does. TestRules has shown that an Engine has their Decisions and publishes,
+// so the replay must have them too.
 func TestReplayVectors(t *testing.T) {
 	testenv.Slow(t)
 	text, err := os.ReadFile(vectorsFile)
 	require.NoError(t, err)
-	lines := bytes.Split(bytes.TrimSpace(text), []byte("\n"))
-	var scenario string
+	const first = `{"type":"config"`
+	for _, rest := range strings.Split(string(text), first)[1:] {
+		var config vector
+		require.NoError(t, json.NewDecoder(strings.NewReader(first+rest)).Decode(&config))
+		t.Run(config.Scenario, func(t *testing.T) { replayVector(t, first+rest) })
+	}
+}
+
+func replayVector(t *testing.T, text string) {
 	r := trace.NewReplay(func(l *trace.Line) {
-		if l.Kind == "difference" && notReplayed[scenario] == "" {
-			assert.Fail(t, scenario, "at %d, event %d, %s: %s", l.At, l.Event, l.Type, l.Text)
+		if l.Kind == "difference" {
+			t.Errorf("at %d, event %d, %s: %s", l.At, l.Event, l.Type, l.Text)
 		}
 	})
-	in := trace.NewReader(bytes.NewReader(text))
-	for _, line := range lines {
+	var want, got []string
+	r.Observe(&Observer{Sent: func(at time.Time, n *Notification) {
+		got = append(got, fmt.Sprint(*publishOutcome(at, n)))
+	}})
+	in := trace.NewReader(strings.NewReader(text))
+	var end int64
+	for line := range strings.Lines(text) {
 		var v vector
-		require.NoError(t, json.Unmarshal(line, &v))
-		if v.Type == "config" {
-			scenario = v.Scenario
+		require.NoError(t, json.Unmarshal([]byte(line), &v))
+		for _, o := range v.Then {
+			end = o.At
+			if o.Kind == "publish" {
+				want = append(want, fmt.Sprint(*o))
+			}
 		}
 		rec, err := in.Next()
-		require.NoError(t, err, "%s: %s", scenario, line)
+		require.NoError(t, err, line)
+		if rec.Event != nil {
+			require.NoError(t, CheckEvent(rec.Event), line)
+		}
 		require.NoError(t, r.Step(rec))
 	}
+	r.Advance(time.UnixMilli(end))
+	slices.Sort(want)
+	slices.Sort(got)
+	compare(t, want, got)
 }

@@ -7,50 +7,55 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/sendqueue"
 )
 
-// sim simulates an Engine in virtual time, for tests that need every step in a
-// defined order.
+// sim runs Accounts without an Engine, as a cluster does. It has no goroutines,
+// so its steps have a defined order.
 type sim struct {
-	policy   *Policy
+	policy   *push.Policy
 	now      time.Time
 	number   uint64
 	accounts []*simAccount
 	services []*simService
-	flights  []*flight // in the order in which they were sent
-	d        Decision  // used again for each event
+	flights  []*flight
+	d        push.Decision // used again for each event
+
+	// prunes is set if the accounts forget at the same times as in an Engine.
+	prunes bool
 
 	// facts can change the Facts for an event.
-	facts func(f *Facts)
+	facts func(f *push.Facts)
 	// chats answers the questions for the host.
-	chats func(asked []ChatQuestion) []ChatAnswer
+	chats func(asked []push.ChatQuestion) []push.ChatAnswer
 	// answer returns the reply to a publish and its delay, which is at most
 	// Policy.ReplyTimeout.
-	answer func(n *Notification) (Reply, time.Duration)
+	answer func(n *push.Notification) (push.Reply, time.Duration)
 
 	// before is called before an event is handled. It returns a function to
 	// call afterwards.
-	before  func(a *simAccount, ev Event, f Facts) func(d *Decision)
-	decided func(a *simAccount, ev Event, d *Decision)
+	before  func(a *simAccount, ev push.Event, f push.Facts) func(d *push.Decision)
+	decided func(a *simAccount, ev push.Event, d *push.Decision)
 	// spell can change the spelling of the addresses in an event.
-	spell func(ev Event) Event
+	spell func(ev push.Event) push.Event
 	// overdue raises an event that the host should have raised.
-	overdue func(ev Event)
-	effects func(a *simAccount, e *Effects)
+	overdue func(ev push.Event)
+	effects func(a *simAccount, e *push.Effects)
 	sent    func(f *flight)
-	replied func(f *flight, res Result)
+	replied func(f *flight, res push.Result)
 }
 
 type simAccount struct {
-	*Account
-	name string
+	*push.Account
+	name    string
+	pruneAt time.Time // when to call Prune, or zero
 }
 
 type simService struct {
-	gate  *Service
+	gate  *push.Service
 	name  string
 	queue sendqueue.Queue
 	at    time.Time // when to ask the service again
@@ -58,44 +63,44 @@ type simService struct {
 
 type simRef struct {
 	a *simAccount
-	k Key
+	k push.Key
 }
 
 // flight is a publish without a reply.
 type flight struct {
 	simRef
 	slot  *sendqueue.Publish
-	n     Notification
-	reply Reply
+	n     push.Notification
+	reply push.Reply
 	at    time.Time
 	// recalled is set if the reply is ignored, because a more urgent
 	// notification was sent.
 	recalled bool
 }
 
-func newSim(p *Policy, start time.Time) *sim {
+func newSim(p *push.Policy, start time.Time) *sim {
 	s := &sim{
 		policy: p, now: start,
-		facts:   func(*Facts) {},
-		spell:   func(ev Event) Event { return ev },
-		answer:  func(*Notification) (Reply, time.Duration) { return Reply{}, 0 },
-		decided: func(*simAccount, Event, *Decision) {},
-		effects: func(*simAccount, *Effects) {},
+		facts:   func(*push.Facts) {},
+		spell:   func(ev push.Event) push.Event { return ev },
+		answer:  func(*push.Notification) (push.Reply, time.Duration) { return push.Reply{}, 0 },
+		decided: func(*simAccount, push.Event, *push.Decision) {},
+		effects: func(*simAccount, *push.Effects) {},
 		sent:    func(*flight) {},
-		replied: func(*flight, Result) {},
+		replied: func(*flight, push.Result) {},
 	}
 	s.overdue = s.event
 	return s
 }
 
 // account returns an account. If it is new, it has the given registrations.
-func (s *sim) account(name string, stored ...Registration) *simAccount {
+func (s *sim) account(name string, stored ...push.Registration) *simAccount {
 	for _, a := range s.accounts {
 		if a.name == name {
 			return a
 		}
 	}
-	a := &simAccount{NewAccount(name, s.policy, stored), name}
+	a := &simAccount{Account: push.NewAccount(name, s.policy, stored), name: name}
 	s.accounts = append(s.accounts, a)
 	return a
 }
@@ -106,7 +111,7 @@ func (s *sim) service(name string) *simService {
 			return v
 		}
 	}
-	v := &simService{gate: NewService(s.policy), name: name}
+	v := &simService{gate: push.NewService(s.policy), name: name}
 	v.queue.Gate = v.gate
 	v.queue.Slots = v.gate.Limit()
 	s.services = append(s.services, v)
@@ -114,16 +119,16 @@ func (s *sim) service(name string) *simService {
 }
 
 // event handles an event at the current time.
-func (s *sim) event(ev Event) {
+func (s *sim) event(ev push.Event) {
 	ev = s.spell(ev)
 	s.number++
 	a := s.account(ev.Subject().Account)
-	f := Facts{Now: s.now, Number: s.number}
+	f := push.Facts{Now: s.now, Number: s.number}
 	s.facts(&f)
 	if s.chats != nil {
 		f.Chats = s.chats(a.Asks(ev, f))
 	}
-	after := func(*Decision) {}
+	after := func(*push.Decision) {}
 	if s.before != nil {
 		after = s.before(a, ev, f)
 	}
@@ -144,12 +149,12 @@ func (s *sim) restart(t require.TestingT, a *simAccount) {
 	}
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	b, err := RestoreAccount(a.name, s.policy, data)
+	b, err := push.RestoreAccount(a.name, s.policy, data)
 	require.NoError(t, err)
 	again, err := b.MarshalBinary()
 	require.NoError(t, err)
 	require.Equal(t, data, again)
-	var e Effects
+	var e push.Effects
 	b.Load(a.Registrations(), s.now, &e)
 	require.Empty(t, e)
 	a.Account = b
@@ -157,7 +162,7 @@ func (s *sim) restart(t require.TestingT, a *simAccount) {
 
 // settle passes the account's due registrations to their services.
 func (s *sim) settle(a *simAccount) {
-	var e Effects
+	var e push.Effects
 	keys := a.Due(s.now, nil, &e)
 	s.effects(a, &e)
 	for _, k := range keys {
@@ -165,7 +170,8 @@ func (s *sim) settle(a *simAccount) {
 		if i := slices.IndexFunc(s.flights, func(f *flight) bool {
 			return f.a == a && f.k == k
 		}); i >= 0 {
-			s.flights[i].reply, s.flights[i].recalled = Reply{Missing: true}, true
+			s.flights[i].reply = push.Reply{Missing: true}
+			s.flights[i].recalled = true
 			s.end(s.flights[i])
 			continue
 		}
@@ -174,6 +180,21 @@ func (s *sim) settle(a *simAccount) {
 		v.queue.Add(device, probe.Lane(a.Account, k.Service, k.Node, s.now), false)
 		s.pump(v)
 	}
+	s.schedulePrune(a)
+}
+
+// schedulePrune is called after an account has changed. An idle account keeps
+// only its registrations.
+func (s *sim) schedulePrune(a *simAccount) {
+	if !s.prunes || !a.Loaded() {
+		return
+	}
+	if a.Idle(s.now) {
+		a.Account = push.NewAccount(a.name, s.policy, a.Registrations())
+		a.pruneAt = time.Time{}
+		return
+	}
+	a.pruneAt = deadline.Earlier(a.pruneAt, a.NextPrune(s.now))
 }
 
 // pump starts the publishes that get a slot.
@@ -191,23 +212,25 @@ func (s *sim) pump(v *simService) {
 // publish sends the waiting notification of a registration that the service has
 // admitted.
 func (s *sim) publish(v *simService, p *sendqueue.Publish) {
-	r := simRef{s.account(p.Account), Key{Service: v.name, Node: p.Node}}
-	var e Effects
+	r := simRef{s.account(p.Account), push.Key{Service: v.name, Node: p.Node}}
+	var e push.Effects
 	n, ok := r.a.Begin(r.k, s.now, &e)
 	if !ok {
 		v.queue.End(p, sendqueue.Unsent, s.now)
 		s.effects(r.a, &e)
+		s.schedulePrune(r.a)
 		return
 	}
 	f := &flight{simRef: r, slot: p, n: n}
-	s.effects(r.a, &Effects{Drops: e.Drops}) // stanzas that have expired
+	s.effects(r.a, &push.Effects{Drops: e.Drops}) // stanzas that have expired
 	s.sent(f)
-	s.effects(r.a, &Effects{Changes: e.Changes, Advice: e.Advice})
+	s.effects(r.a, &push.Effects{Changes: e.Changes, Advice: e.Advice})
 	var wait time.Duration
 	f.reply, wait = s.answer(&n)
 	f.at = s.now.Add(wait)
 	s.flights = append(s.flights, f)
-	if wait == 0 {
+	// In an Engine, all probes of a broken service start before one has failed.
+	if wait == 0 && !v.gate.Broken() {
 		s.end(f)
 	}
 }
@@ -215,7 +238,7 @@ func (s *sim) publish(v *simService, p *sendqueue.Publish) {
 // end handles the reply to a publish.
 func (s *sim) end(f *flight) {
 	s.flights = slices.DeleteFunc(s.flights, func(o *flight) bool { return o == f })
-	var e Effects
+	var e push.Effects
 	res := f.a.End(f.k, f.reply, s.now, &e)
 	v := s.service(f.k.Service)
 	result := sendqueue.Answered
@@ -249,6 +272,7 @@ func (s *sim) next() time.Time {
 	}
 	for _, a := range s.accounts {
 		earlier(a.Next())
+		earlier(a.pruneAt)
 		ev, at := a.Overdue(s.now)
 		if ev != nil {
 			at = s.now
@@ -263,9 +287,11 @@ func (s *sim) advance(to time.Time) {
 	idle := 0
 	for at := s.next(); !at.IsZero() && !at.After(to); at = s.next() {
 		if at.After(s.now) {
-			s.now, idle = at, 0
+			s.now = at
+			idle = 0
 		}
-		if idle++; idle > 10000 {
+		idle++
+		if idle > 10000 {
 			panic(fmt.Sprintf("time stands still at %v", s.now))
 		}
 		s.fire()
@@ -277,6 +303,7 @@ func (s *sim) advance(to time.Time) {
 
 // fire performs one due action.
 func (s *sim) fire() {
+	slices.SortStableFunc(s.flights, func(a, b *flight) int { return a.k.Compare(b.k) })
 	for _, f := range s.flights {
 		if !f.at.After(s.now) {
 			s.end(f)
@@ -290,6 +317,11 @@ func (s *sim) fire() {
 		}
 	}
 	for _, a := range s.accounts {
+		if !a.pruneAt.IsZero() && !a.pruneAt.After(s.now) {
+			a.pruneAt = time.Time{}
+			a.Prune(s.now)
+			s.schedulePrune(a)
+		}
 		if at := a.Next(); !at.IsZero() && !at.After(s.now) {
 			s.settle(a)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -24,8 +24,8 @@ import (
 // the time of the line.
 func (s *story) print(user string, format string, args ...any) {
 	s.out.WriteString("       ")
-	if !s.sim.now.Equal(s.lineAt) {
-		s.out.WriteString("at " + short(s.sim.now.Sub(s.start)) + " ")
+	if at := short(s.server.time().Sub(s.start)); at != short(s.lineAt.Sub(s.start)) {
+		s.out.WriteString("at " + at + " ")
 	}
 	if user != s.spell.account("juliet") {
 		s.out.WriteString(strings.ToLower(user[:strings.IndexByte(user, '@')]) + ": ")
@@ -53,15 +53,15 @@ func why(detail string) string {
 	return " (" + detail + ")"
 }
 
-func (s *story) decided(a *simAccount, ev Event, d *Decision) {
-	if d.Reason != ReasonNone {
+func (s *story) decided(user string, ev push.Event, d *push.Decision) {
+	if d.Reason != push.ReasonNone {
 		assert.Empty(s.t, d.Verdicts)
-		s.print(a.name, "nobody | %v: %v", RuleNone, d.Reason.Sentence())
+		s.print(user, "nobody | %v: %v", push.RuleNone, d.Reason.Sentence())
 	}
-	if a, ok := ev.(ArchiveAdded); ok && a.Stanza.Class == ClassUrgent {
+	if a, ok := ev.(push.ArchiveAdded); ok && a.Stanza.Class == push.ClassUrgent {
 		s.print(a.Account, "reached: %d", d.Reached())
 	}
-	var last Key
+	var last push.Key
 	for i, v := range d.Verdicts {
 		if i > 0 {
 			assert.Negative(s.t, last.Compare(v.Key),
@@ -81,38 +81,38 @@ func (s *story) decided(a *simAccount, ev Event, d *Decision) {
 		if v.Count != len(v.Stanzas) {
 			line += fmt.Sprintf(" (%d)", v.Count)
 		}
-		s.print(a.name, "%s | %v: %v%s", line, v.Rule, v.Reason.Sentence(), why(v.Detail))
+		s.print(user, "%s | %v: %v%s", line, v.Rule, v.Reason.Sentence(), why(v.Detail))
 	}
 }
 
-func (s *story) effects(a *simAccount, e *Effects) {
+func (s *story) effects(user string, e *push.Effects) {
 	for _, c := range e.Changes {
-		s.print(a.name, "%s %s%s | %s%v%s", label(c.Key), c.Kind, whose(c), ofRule(c.Rule),
+		s.print(user, "%s %s%s | %s%v%s", label(c.Key), c.Kind, whose(c), ofRule(c.Rule),
 			c.Reason.Sentence(), why(c.Detail))
 	}
 	for _, d := range e.Drops {
-		s.print(a.name, "%s dropped %v %d of %s | %v%s", label(d.Key), d.Class, d.Count,
+		s.print(user, "%s dropped %v %d of %s | %v%s", label(d.Key), d.Class, d.Count,
 			events(d.Events), d.Reason.Sentence(), why(d.Detail))
 	}
 	for _, ad := range e.Advice {
-		assert.Equal(s.t, a.name, ad.Session.Account)
+		assert.Equal(s.t, user, ad.Session.Account)
 		timeout := "the normal time"
 		if ad.Timeout != 0 {
 			timeout = short(ad.Timeout)
 		}
-		s.print(a.name, "%s resumable for %s | %v", ad.Session.ID, timeout, ad.Reason.Sentence())
+		s.print(user, "%s resumable for %s | %v", ad.Session.ID, timeout, ad.Reason.Sentence())
 	}
 }
 
 // whose returns which session was bound or unbound by a change.
-func whose(c Change) string {
+func whose(c push.Change) string {
 	preposition := " for "
 	switch {
-	case c.Kind == ChangeBound:
+	case c.Kind == push.ChangeBound:
 		preposition = " to "
-	case c.Kind == ChangeUnbound && c.Session == "":
+	case c.Kind == push.ChangeUnbound && c.Session == "":
 		return " to any session"
-	case c.Kind == ChangeUnbound:
+	case c.Kind == push.ChangeUnbound:
 		preposition = " from "
 	}
 	if c.Session == "" {
@@ -121,8 +121,8 @@ func whose(c Change) string {
 	return preposition + c.Session
 }
 
-func ofRule(r Rule) string {
-	if r == RuleNone {
+func ofRule(r push.Rule) string {
+	if r == push.RuleNone {
 		return ""
 	}
 	return r.String() + ": "
@@ -139,9 +139,9 @@ func events(list []uint64) string {
 	return strings.Join(words, "+")
 }
 
-func (s *story) sent(f *flight) {
-	n := &f.n
-	assert.Equal(s.t, f.a.name, n.Account)
+var priority = regexp.MustCompile(`<priority xmlns="tigase:push:priority:0">(.*?)</priority>`)
+
+func (s *story) sent(n *push.Notification) {
 	line := fmt.Sprintf("publish to %s: %v %d of %s", label(n.Key), n.Class, n.Count,
 		events(n.Events))
 	if n.Unread != n.Count {
@@ -160,9 +160,7 @@ func (s *story) sent(f *flight) {
 		line += fmt.Sprintf(", %q", n.Body)
 	}
 	wire := string(n.AppendStanza(nil, "example.com", "id"))
-	if m := regexp.MustCompile(
-		`<priority xmlns="tigase:push:priority:0">(.*?)</priority>`).FindStringSubmatch(
-		wire); m != nil {
+	if m := priority.FindStringSubmatch(wire); m != nil {
 		line += ", priority " + m[1]
 	}
 	if strings.Contains(wire, "<encrypted ") && !n.IsPush2() {
@@ -196,21 +194,21 @@ func decrypted(t *testing.T, w *wishes.Wishes, wire string) []byte {
 	return plain
 }
 
-func (s *story) replied(f *flight, res Result) {
-	if f.recalled {
-		s.print(f.a.name, "%s is not waited for", label(f.k))
+func (s *story) replied(n *push.Notification, res push.Result) {
+	if res.Overtaken {
+		s.print(n.Account, "%s is not waited for", label(n.Key))
 		return
 	}
-	if res.Outcome == OutcomePostponed {
-		s.print(f.a.name, "%s waits, the host says", label(f.k))
+	if res.Outcome == push.OutcomePostponed {
+		s.print(n.Account, "%s waits, the host says", label(n.Key))
 		return
 	}
-	if res.Outcome == OutcomeAccepted && !s.replies {
+	if res.Outcome == push.OutcomeAccepted && !s.replies {
 		return
 	}
-	line := fmt.Sprintf("reply to %s: %v", label(f.k), res.Outcome)
+	line := fmt.Sprintf("reply to %s: %v", label(n.Key), res.Outcome)
 	if !res.RetryAt.IsZero() {
-		line += ", again in " + short(res.RetryAt.Sub(s.sim.now))
+		line += ", again in " + short(res.RetryAt.Sub(s.server.time()))
 	}
 	if res.Store {
 		line += ", stored:"
@@ -222,13 +220,13 @@ func (s *story) replied(f *flight, res Result) {
 			line += fmt.Sprintf(" refusals+%d", u.Refusals)
 		}
 		if !u.Succeeded.IsZero() {
-			assert.Equal(s.t, s.sim.now, u.Succeeded)
+			assert.WithinDuration(s.t, s.server.time(), u.Succeeded, 0)
 			line += " succeeded"
 		}
 		if !u.Disabled.IsZero() {
-			assert.Equal(s.t, s.sim.now, u.Disabled)
+			assert.WithinDuration(s.t, s.server.time(), u.Disabled, 0)
 			line += " disabled" + why(u.Cause)
 		}
 	}
-	s.print(f.a.name, "%s", line)
+	s.print(n.Account, "%s", line)
 }
