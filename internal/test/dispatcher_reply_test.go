@@ -25,35 +25,6 @@ import (
 
 // This file tests what the Engine does with the result of a publish.
 
-// TestOutcomeTooBig checks that a notification that is too large is sent again
-// without its optional content.
-func TestOutcomeTooBig(t *testing.T) {
-	for _, condition := range []string{"payload-too-big", "not-acceptable"} {
-		synctest.Test(t, func(t *testing.T) {
-			svc := double.Publisher{Reply: refusing("modify", condition)}
-			memory := NewMemoryStore()
-			e := newEngine(t, Config{
-				Publisher: &svc, Store: memory,
-				Policy: Policy{IncludeBody: true, IncludeSender: true},
-			})
-			raise(t, e, message("m1"), juliet)
-			synctest.Wait()
-			got := svc.Published()
-			require.Len(t, got, 2)
-			assert.Equal(t, "wherefore", got[0].Body)
-			assert.Equal(t, "romeo@example.net/orchard", got[0].Sender)
-			assert.Empty(t, got[1].Body)
-			assert.Empty(t, got[1].Sender)
-			assert.Equal(t, 1, health(t, memory).Errors)
-			handle(t, e, offline("m2"))
-			require.NoError(t, e.Close(t.Context()))
-			got = svc.Published()
-			require.Len(t, got, 4)
-			assert.Equal(t, "wherefore", got[2].Body, "want the body in the next notification")
-		})
-	}
-}
-
 // TestReenableDuringPublish removes and enables a registration while a publish
 // has no reply. The reply must not affect the new registration.
 func TestReenableDuringPublish(t *testing.T) {

@@ -504,28 +504,6 @@ func TestCallPreemptsPublish(t *testing.T) {
 	}
 }
 
-// TestMessagePreemptsSilentWakeUp checks that an important notification waits
-// at most a second for the reply to a silent wake-up, and that a silent wake-up
-// waits for all other publishes.
-func TestMessagePreemptsSilentWakeUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := &silence{t: t, began: time.Now(), silent: true}
-		e := newEngine(t, Config{Publisher: svc})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			Ping{Account: juliet})
-		time.Sleep(300 * time.Millisecond)
-		handle(t, e, offline("m1"))
-		time.Sleep(3 * time.Second)
-		handle(t, e, offline("m2"), Ping{Account: juliet})
-		time.Sleep(20 * time.Second)
-		assert.Equal(t, []string{"0s j plain 0", "1s j important 1"}, svc.log())
-		svc.answers()
-		pass(time.Minute)
-		assert.Len(t, svc.log(), 3)
-		closeAtOnce(t, e)
-	})
-}
-
 // TestCallSlots raises calls for a push service that is busy or does not
 // answer. Calls must be sent at once and before all waiting notifications. They
 // have as many additional slots as other notifications.

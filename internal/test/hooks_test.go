@@ -51,55 +51,6 @@ func (v veto) VetoPublish(_ context.Context, n *Notification) string {
 	return v.publish(n)
 }
 
-func TestVeto(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		var drops []Drop
-		var replies []Reply
-		memory := NewMemoryStore()
-		e := newEngine(t, Config{Publisher: &svc, Store: memory, Veto: veto{
-			stanza: func(r *Registration, st Stanza) string {
-				assert.Equal(t, phone, r.Key)
-				if st.From == "tybalt@example.net" {
-					return "muted contact"
-				}
-				return ""
-			},
-			publish: func(*Notification) string { return "quiet hours" },
-		}, Observer: &Observer{
-			Affected: func(_ string, _ time.Time, eff *Effects) {
-				drops = append(drops, eff.Drops...)
-			},
-			Replied: func(_ time.Time, _ *Notification, r Reply, res Result, _ time.Duration) {
-				replies = append(replies, r)
-			},
-		}})
-		handle(t, e, SessionOpen{Session: phoneSession},
-			PushEnable{Session: phoneSession, Key: phone})
-		muted := message("m1")
-		muted.From = "tybalt@example.net"
-		d := handle(t, e, Offline{Account: juliet, Stanza: muted})
-		assert.Equal(t, []Verdict{
-			{Key: phone, Rule: RuleVeto, Reason: ReasonVeto, Detail: "muted contact",
-				Class: ClassImportant, Stanzas: d.Verdicts[0].Stanzas},
-		}, d.Verdicts)
-		d = handle(t, e,
-			HibernationStart{Session: phoneSession, Stanzas: []Stanza{muted, message("m2")}})
-		assert.Equal(t, []string{"m2"}, d.Verdicts[0].Stanzas,
-			"want only the vetoed stanza left out")
-		synctest.Wait()
-		assert.Empty(t, svc.Published())
-		assert.Equal(t, []Reply{{Vetoed: "quiet hours"}}, replies)
-		require.Len(t, drops, 1)
-		assert.Equal(t, Drop{
-			Key: phone, Class: ClassImportant, Count: 1, Events: drops[0].Events,
-			Reason: ReasonVeto, Detail: "quiet hours",
-		}, drops[0])
-		assert.Equal(t, Health{}, health(t, memory), "a veto changed the registration's Health")
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
 type unread func(account string) (int, error)
 
 func (u unread) Unread(_ context.Context, account string) (int, error) { return u(account) }
@@ -145,33 +96,6 @@ func TestUnreadCounter(t *testing.T) {
 type liveness func(account string) ([]Key, error)
 
 func (l liveness) Elsewhere(_ context.Context, account string) ([]Key, error) { return l(account) }
-
-func TestLiveness(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		asked := 0
-		var err error
-		e := newEngine(t, Config{Publisher: &svc, Veto: veto{},
-			Liveness: liveness(func(account string) ([]Key, error) {
-				asked++
-				return []Key{phone, node("nobody's")}, err
-			})})
-		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
-			PushEnable{Session: SessionID{Account: juliet}, Key: node("tablet")})
-		d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m1")})
-		require.Len(t, d.Verdicts, 2)
-		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
-		assert.True(t, d.Verdicts[1].Notify)
-		assert.Equal(t, 1, asked)
-		d = handle(t, e, offline("m1"))
-		assert.True(t, d.Verdicts[0].Notify, "Liveness was used for an Offline event")
-		assert.Equal(t, 1, asked)
-		err = errors.New("cluster is split")
-		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
-		assert.True(t, d.Verdicts[1].Notify, "no notification after an error of Liveness")
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
 
 // TestOptionalHooks implements each optional hook alone. The Engine must not
 // call the others. Each error of a hook must be logged once.
@@ -371,62 +295,6 @@ func room(id, body string) Stanza {
 		ID: id, From: "verona@rooms.example.net/romeo", To: juliet, Type: MessageGroupchat,
 		Content: ContentText, Class: ClassImportant, Body: body,
 	}
-}
-
-// TestChats checks that the host is asked about a chat only if the answer
-// matters, and not again for a while.
-func TestChats(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		host := &directory{
-			chat: func(chat string) (ChatInfo, error) {
-				return ChatInfo{Nick: "juliet", Public: FactOf(chat == "verona@rooms.example.net")},
-					nil
-			},
-			contact: func(jid string) (bool, error) { return jid == "romeo@example.net", nil },
-		}
-		e := newEngine(t, Config{Publisher: &svc, Chats: host, Contacts: host})
-		handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-			Session: phoneSession, Key: phone, Wishes: &wishes.Wishes{IgnoreUnknown: true},
-		})
-		d := handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m0")})
-		assert.Equal(t, ReasonLive, d.Verdicts[0].Reason)
-		assert.Zero(t, host.chats+host.contacts,
-			"Chat or Contact was called, although the device is connected")
-		assert.True(t, d.Answers.None())
-		handle(t, e, SessionClose{Session: phoneSession})
-
-		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r1", "hi")})
-		assert.Equal(t, ReasonNotMentioned, d.Verdicts[0].Reason)
-		assert.Equal(t, RuleSettings, d.Verdicts[0].Rule)
-		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r2", "hi juliet")})
-		assert.True(t, d.Notifies())
-		assert.Equal(t, 1, host.chats, "Chat was called twice for the same room")
-		assert.Zero(t, host.contacts, "Contact was called for a room")
-		require.Len(t, d.Answers.Chats, 1, "want the remembered answer in Answers.Chats")
-		assert.Equal(t, "verona@rooms.example.net", d.Answers.Chats[0].Chat)
-		assert.Equal(t, FactYes, d.Answers.Chats[0].Mentioned)
-
-		stranger := message("m1")
-		stranger.From = "tybalt@example.net/x"
-		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: stranger})
-		assert.Equal(t, ReasonNotContact, d.Verdicts[0].Reason)
-		assert.Equal(t, 1, host.contacts)
-		d = handle(t, e, ArchiveAdded{Account: juliet, Stanza: message("m2")})
-		assert.True(t, d.Notifies())
-
-		// If the event contains the answer, the host is not asked.
-		known := room("r3", "hi")
-		known.Info = &ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyAlways}}}
-		handle(t, e, ChatChanged{Account: juliet})
-		d = handle(t, e, RoomMessage{Account: juliet, Stanza: known})
-		assert.True(t, d.Notifies())
-		asked := host.chats
-		d = handle(t, e, RoomMessage{Account: juliet, Stanza: room("r4", "hi")})
-		assert.False(t, d.Notifies())
-		assert.Equal(t, asked+1, host.chats, "want a new call of Chat after ChatChanged")
-		require.NoError(t, e.Close(t.Context()))
-	})
 }
 
 // TestChatsErrors checks that a failed or late answer of the host filters

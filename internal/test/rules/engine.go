@@ -299,13 +299,23 @@ func (s *engineServer) inspect(user string) (st push.AccountStatus) {
 // stopTime is the time for Close. It is too short to show in the results.
 const stopTime = 100 * time.Microsecond
 
+// stop closes the Engine, and returns an error if a notification is lost. A
+// publish without a reply is not lost, because the next Engine repeats it.
+func (s *engineServer) stop() error {
+	ctx, cancel := context.WithTimeout(s.t.Context(), stopTime)
+	defer cancel()
+	err := s.engine.Close(ctx)
+	if e, ok := errors.AsType[*push.UnsentError](err); ok && len(e.Unsent)+len(e.Undecided) == 0 {
+		return nil
+	}
+	return err
+}
+
 func (s *engineServer) restart(user string, keeps bool) {
 	var sessions []push.SessionStatus
 	if keeps {
 		sessions = s.inspect(user).Sessions
-		ctx, cancel := context.WithTimeout(s.t.Context(), stopTime)
-		defer cancel()
-		s.call(func() error { return s.engine.Close(ctx) })
+		s.call(s.stop)
 	} else {
 		s.kill()
 		require.NoError(s.t, s.store.Keep(s.t.Context(), user, nil))
