@@ -21,7 +21,8 @@
 // A recording contains the decisions of the server. If this version decides
 // differently, pushreplay reports the difference and exits with status 1. If
 // pushreplay cannot read a line, it prints all decisions before that line and
-// exits with status 2.
+// exits with status 2. With -trouble, the status is also 2 if the recording has
+// no events.
 package main
 
 import (
@@ -36,6 +37,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/xmpp-push/push/internal/textfile"
 	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/trace"
 )
@@ -58,7 +60,7 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		warnf(stderr, "%v", err)
 		return 2
 	}
-	o.reportUnused(fs, stderr)
+	o.reportUnused(fs, args, stderr)
 	names := fs.Args()
 	if len(names) == 0 {
 		names = []string{"-"}
@@ -133,7 +135,7 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 
 	var view view
 	if o.format == "json" {
-		enc := json.NewEncoder(out)
+		enc := json.NewEncoder(textfile.JSONWriter{W: out})
 		enc.SetEscapeHTML(false)
 		view = jsonView{enc}
 	} else {
@@ -176,6 +178,9 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 	reportIncomparable(r, stderr)
 	if o.since.isSet && o.until.isSet && o.until.ms <= o.since.ms {
 		warnf(stderr, "-until is not after -since, so no event is shown")
+	}
+	if o.trouble && !show.started && err == nil {
+		return 2, errors.New("the recording has no events, so nothing was checked")
 	}
 	if r.Differences() > 0 {
 		return 1, err

@@ -535,6 +535,16 @@ func TestIncompleteRecording(t *testing.T) {
 	assert.Contains(t, stderr, "there is nothing in it")
 }
 
+// TestTroubleWithoutEvents checks that an empty recording does not pass as the
+// successful trial of an upgrade.
+func TestTroubleWithoutEvents(t *testing.T) {
+	for _, recording := range []string{"", "\n", `{"type":"config","host":"example.com"}`} {
+		status, _, stderr := command(t, recording, "-trouble")
+		assert.Equal(t, 2, status, recording)
+		assert.Contains(t, stderr, "has no events", recording)
+	}
+}
+
 // TestFlags tests values of each flag. Some are valid, and others are refused
 // or have no effect. The output must explain that.
 func TestFlags(t *testing.T) {
@@ -592,6 +602,7 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		{[]string{"-format", "json", "-summary"}, "-summary has no effect with -format json", 0},
 		{[]string{"-why", "m1", "-since", "1s"}, "-since has no effect with -why", 0},
 		{[]string{"-policy", "SkipPlain=true", "-trouble"}, "-trouble has no effect with -policy", 0},
+		{[]string{"-device", "n1", "-summary", "-device", "n2"}, "only the last -device", 0},
 		{[]string{"recording.jsonl", "-summary"}, "no such file", 2},
 		{[]string{"--", "-summary"}, "write flags before the names of files", 2},
 		{[]string{"-since", "10s", "-until", "5s"}, "-until is not after -since", 0},
@@ -612,4 +623,7 @@ func TestFlagsWithoutEffect(t *testing.T) {
 func TestControlCharacters(t *testing.T) {
 	_, out, _ := command(t, `{"at":1,"type":"displayed","user":"a@example.com","chat":"b@example.com","up_to":"\u001b[2J"}`)
 	assert.Contains(t, out, "up to \uFFFD[2J")
+	_, out, _ = command(t, strings.ReplaceAll(story, "n1", "é\u009b2J"), "-format", "json")
+	assert.Contains(t, out, `é\u009b2J`)
+	assert.NotContains(t, out, "\u009b")
 }

@@ -94,7 +94,12 @@ func (o *options) prepare() error {
 }
 
 // reportUnused warns of the flags that have no effect.
-func (o *options) reportUnused(fs *flag.FlagSet, stderr io.Writer) {
+func (o *options) reportUnused(fs *flag.FlagSet, args []string, stderr io.Writer) {
+	for _, name := range setting.Repeated(fs, args) {
+		if name != "policy" {
+			warnf(stderr, "only the last -%s has an effect", name)
+		}
+	}
 	if !slices.Contains([]string{"auto", "always", "never"}, o.color) {
 		warnf(stderr, "-color %q has no effect: it can be auto, always or never", o.color)
 	}

@@ -1,8 +1,11 @@
 package textfile
 
 import (
+	"fmt"
 	"io"
 	"os"
+	"unicode"
+	"unicode/utf8"
 )
 
 // IsTerminal reports whether w is a terminal, and not a file or a pipe.
@@ -13,4 +16,25 @@ func IsTerminal(w io.Writer) bool {
 	}
 	info, err := f.Stat()
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+// A JSONWriter passes the output of a json.Encoder to W. It escapes the control
+// characters that package json does not escape, such as U+009B, which begins a
+// command for a terminal.
+type JSONWriter struct{ W io.Writer }
+
+// Write implements io.Writer. text must not end within a character.
+func (w JSONWriter) Write(text []byte) (int, error) {
+	escaped := make([]byte, 0, len(text))
+	for _, r := range string(text) {
+		if r > '~' && unicode.In(r, unicode.Cc, unicode.Bidi_Control) {
+			escaped = fmt.Appendf(escaped, `\u%04x`, r)
+		} else {
+			escaped = utf8.AppendRune(escaped, r)
+		}
+	}
+	if _, err := w.W.Write(escaped); err != nil {
+		return 0, err
+	}
+	return len(text), nil
 }
