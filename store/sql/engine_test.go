@@ -810,12 +810,15 @@ const (
 
 func init() {
 	// latency runs an Engine with this Store, and publishes messages at a
-	// constant rate. Each result must be stored. It prints the time for each
-	// write and for each publish, in microseconds.
+	// constant rate. Each result must be stored. It prints the number of
+	// messages between whose arrival and publish a commit has ended. Then it
+	// prints the time for a write and for each publish, in microseconds.
 	roles["latency"] = func() {
 		_, s := roleDatabase()
 		var mu sync.Mutex
 		due := map[string]time.Time{}
+		commits := map[string]uint64{} // before each message
+		afterCommit := 0
 		var latencies []time.Duration
 		published := make(chan struct{}, fsyncMessages)
 		e, err := push.New(push.Config{
@@ -826,6 +829,9 @@ func init() {
 				mu.Lock()
 				latencies = append(latencies, time.Since(due[n.Account]))
 				k := len(latencies)
+				if s.Stats().Commits != commits[n.Account] {
+					afterCommit++
+				}
 				mu.Unlock()
 				published <- struct{}{}
 				if k%2 == 0 {
@@ -845,14 +851,17 @@ func init() {
 			a := account(i)
 			mu.Lock()
 			due[a] = at
+			commits[a] = s.Stats().Commits
 			mu.Unlock()
 			st := push.Stanza{
 				ID: fmt.Sprint("m", i), Kind: push.KindMessage, To: a, From: "romeo@example.net",
 				Class: push.ClassImportant,
 			}
-			if _, err := e.Handle(ctx, push.Offline{Account: a, Stanza: st}); err != nil {
-				log.Fatal(err)
-			}
+			go func() { // the next message arrives even if Handle waits
+				if _, err := e.Handle(ctx, push.Offline{Account: a, Stanza: st}); err != nil {
+					log.Fatal(err)
+				}
+			}()
 		}
 		timeout := time.After(30 * time.Second)
 		for range fsyncMessages {
@@ -867,6 +876,7 @@ func init() {
 		if err := e.Close(ctx); err != nil {
 			log.Fatal(err)
 		}
+		fmt.Println(afterCommit)
 		write := time.Now()
 		if _, err := s.Enable(ctx, registration(account(fsyncMessages), "n1", 0), 5); err != nil {
 			log.Fatal(err)
@@ -903,25 +913,17 @@ func TestPublishWithSlowFsync(t *testing.T) {
 	if testenv.Full {
 		publishTimes(t, nil) // the page compares with this
 	}
-	// A busy machine can delay publishes, too. Publishes that wait for the disk
-	// do so every time.
-	for try := 1; ; try++ {
-		write, p99 := publishTimes(t, slow)
-		if write < fsyncDelay {
-			t.Fatalf("a write took %v, so strace does not delay it", write)
-		}
-		if p99 <= fsyncDelay/2 {
-			return
-		}
-		if try == 3 {
-			t.Fatalf("with a slow disk p99 is %v: publishes wait for it", p99)
-		}
-	}
+	write, afterCommit := publishTimes(t, slow)
+	require.GreaterOrEqual(t, write, fsyncDelay, "strace does not delay a write")
+	// A publish that waits for the disk always follows a commit. Others do so
+	// only by chance.
+	assert.Less(t, afterCommit, fsyncMessages/4, "publishes that have followed a commit")
 }
 
 // publishTimes runs the role latency, with a command that runs it if wrapper is
-// not empty. It returns how long a write took, and 99 of 100 publishes at most.
-func publishTimes(t *testing.T, wrapper []string) (write, p99 time.Duration) {
+// not empty. It returns how long a write took, and the number of messages
+// between whose arrival and publish a commit has ended.
+func publishTimes(t *testing.T, wrapper []string) (write time.Duration, afterCommit int) {
 	t.Helper()
 	d := newSQLite(t)
 	s := d.fast().open(t, nil)
@@ -930,6 +932,8 @@ func publishTimes(t *testing.T, wrapper []string) (write, p99 time.Duration) {
 	}
 	args := append(slices.Clone(wrapper), os.Args[0])
 	p := begin(t, exec.Command(args[0], args[1:]...), d.env("latency"))
+	_, err := fmt.Sscan(<-p.lines, &afterCommit)
+	require.NoError(t, err)
 	var all []time.Duration
 	for line := range p.lines {
 		var us int64
@@ -943,7 +947,7 @@ func publishTimes(t *testing.T, wrapper []string) (write, p99 time.Duration) {
 	}
 	write, all = all[0], all[1:]
 	slices.Sort(all)
-	p99 = all[len(all)*99/100]
+	p99 := all[len(all)*99/100]
 	t.Logf("a write %v; publishes p50 %v, p99 %v, at most %v", write, all[len(all)/2], p99,
 		all[len(all)-1])
 	disabled, succeeded := 0, 0
@@ -961,5 +965,5 @@ func publishTimes(t *testing.T, wrapper []string) (write, p99 time.Duration) {
 		t.Errorf("the store has %d registrations that are disabled and %d that have worked, of %d",
 			disabled, succeeded, fsyncMessages)
 	}
-	return write, p99
+	return write, afterCommit
 }

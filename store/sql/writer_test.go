@@ -14,6 +14,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -54,34 +56,56 @@ func (d database) behind(t *testing.T, n int, f func(i int)) {
 	wg.Wait()
 }
 
+// A watchedContext calls waits when a call begins to wait for its result.
+type watchedContext struct {
+	context.Context
+	waits func()
+}
+
+func (c watchedContext) Done() <-chan struct{} {
+	c.waits()
+	return c.Context.Done()
+}
+
+// TestChangesAreCommittedTogether occupies the only connection until all
+// changes wait for it.
 func TestChangesAreCommittedTogether(t *testing.T) {
-	if testing.Short() {
-		t.Skip("commits hundreds of changes")
-	}
 	t.Parallel()
 	backends(t, func(t *testing.T, d database) {
-		s := d.open(t, nil)
+		db := d.handle(t)
+		db.SetMaxOpenConns(1)
+		s, err := d.tryOpen(db, nil)
+		require.NoError(t, err)
 		const n = 400
+		var all []push.Registration
 		for i := range n {
-			if i%2 == 0 {
-				mustEnable(t, s, registration(account(i), "n1", 0), 5)
-			}
+			all = append(all, registration(account(i), "n1", 0))
 		}
+		require.NoError(t, s.Import(ctx, all))
 		before := s.Stats()
-		d.behind(t, n, func(i int) {
-			var err error
-			switch i % 4 {
-			case 0:
-				err = s.Update(ctx, account(i), registration("", "n1", 0).Key, pushErrors(i))
-			case 2:
-				_, err = s.Remove(ctx, account(i), push.Key{})
-			default:
-				_, err = s.Enable(ctx, registration(account(i), "n1", 0), 5)
-			}
-			if err != nil {
-				t.Error(i, err)
-			}
-		})
+		conn, err := db.Conn(ctx)
+		require.NoError(t, err)
+		var waiting, done sync.WaitGroup
+		waiting.Add(n)
+		for i, r := range all {
+			done.Go(func() {
+				ctx := watchedContext{ctx, sync.OnceFunc(waiting.Done)}
+				defer ctx.waits() // in case the call fails at once
+				var err error
+				switch i % 4 {
+				case 0:
+					err = s.Update(ctx, r.Account, r.Key, pushErrors(i))
+				case 2:
+					_, err = s.Remove(ctx, r.Account, push.Key{})
+				default:
+					err = s.Keep(ctx, r.Account, []byte("state"))
+				}
+				assert.NoError(t, err)
+			})
+		}
+		waiting.Wait()
+		assert.NoError(t, conn.Close())
+		done.Wait()
 		for i := range n {
 			rs := mustList(t, s, account(i))
 			switch {
@@ -91,10 +115,10 @@ func TestChangesAreCommittedTogether(t *testing.T) {
 			}
 		}
 		after := s.Stats()
-		if writes, commits := after.Writes-before.Writes,
-			after.Commits-before.Commits; writes != n || commits > n/2 {
-			t.Errorf("%d changes in %d transactions", writes, commits)
-		}
+		assert.EqualValues(t, n, after.Writes-before.Writes)
+		// Up to eight transactions have begun at once. The other changes fit
+		// into two.
+		assert.LessOrEqual(t, after.Commits-before.Commits, uint64(10))
 	})
 }
 
