@@ -25,19 +25,27 @@ type Filter struct {
 	// Before selects registrations whose last enable and last successful
 	// publish were both before this time. Successes are stored about once a
 	// day.
+	//
+	// An import counts as use too. So Before spares a registration without a
+	// successful publish if it was enabled between the oldest and the newest
+	// registration that were imported after this time.
 	Before time.Time
 	// Disabled selects disabled registrations only.
 	Disabled bool
 }
 
 // whereClause returns an SQL condition for the fields of f, and the arguments
-// of the condition. It ignores f.Account. The arguments are numbered from n+1.
-func (f Filter) whereClause(n int) (string, []any) {
+// of the condition. It ignores f.Account. The arguments are numbered from 7.
+func (s *Store) whereClause(ctx context.Context, f Filter) (string, []any, error) {
 	conditions := []string{"1 = 1"}
 	var args []any
-	add := func(condition string, arg any) {
-		args = append(args, arg)
-		conditions = append(conditions, fmt.Sprintf(condition, n+len(args)))
+	add := func(condition string, values ...any) {
+		var numbers []any
+		for _, v := range values {
+			args = append(args, v)
+			numbers = append(numbers, spanArgs+len(args))
+		}
+		conditions = append(conditions, fmt.Sprintf(condition, numbers...))
 	}
 	if f.Service != "" {
 		add("service = $%d", f.Service)
@@ -45,11 +53,16 @@ func (f Filter) whereClause(n int) (string, []any) {
 	if !f.Before.IsZero() {
 		add("enabled < $%d", nanos(f.Before))
 		add("succeeded < $%d", nanos(f.Before))
+		imported, err := s.importedSince(ctx, f.Before)
+		if err != nil {
+			return "", nil, err
+		}
+		add("NOT (succeeded = 0 AND enabled BETWEEN $%d AND $%d)", imported.first, imported.last)
 	}
 	if f.Disabled {
 		conditions = append(conditions, "disabled <> 0")
 	}
-	return strings.Join(conditions, " AND "), args
+	return strings.Join(conditions, " AND "), args, nil
 }
 
 // page is the maximum number of rows that an administrative method reads or
@@ -140,7 +153,11 @@ func (s *Store) nextPage(ctx context.Context, query string, args []any) (n int, 
 // iteration ends after the first error.
 func (s *Store) All(ctx context.Context, f Filter) iter.Seq2[push.Registration, error] {
 	return func(yield func(push.Registration, error) bool) {
-		where, args := f.whereClause(spanArgs)
+		where, args, err := s.whereClause(ctx, f)
+		if err != nil {
+			yield(push.Registration{}, fmt.Errorf("sqlstore: list all: %w", err))
+			return
+		}
 		for p, err := range s.pages(ctx, f.Account) {
 			var records []record
 			if err == nil {
@@ -210,7 +227,10 @@ func (s *Store) Purge(ctx context.Context, f Filter) (deleted int, err error) {
 	if f == (Filter{}) {
 		return 0, ErrFilter
 	}
-	where, args := f.whereClause(spanArgs)
+	where, args, err := s.whereClause(ctx, f)
+	if err != nil {
+		return 0, fmt.Errorf("sqlstore: purge: %w", err)
+	}
 	statement := "DELETE FROM {registrations} WHERE " + inSpan + " AND " + where
 	for gone, err := range s.changePages(ctx, f.Account, statement, args...) {
 		if err != nil {

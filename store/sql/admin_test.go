@@ -374,3 +374,18 @@ func TestRevive(t *testing.T) {
 		assert.Equal(t, []string{account(0), account(1)}, accounts)
 	})
 }
+
+// TestMoveToFailingStore checks that Move deletes no row that it could not
+// store.
+func TestMoveToFailingStore(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		s := d.open(t, nil)
+		mustEnable(t, s, registration(account(0), "poison", 0), 0)
+		other := newSQLite(t)
+		dst := other.open(t, nil)
+		other.poison(t)
+		_, err := s.Move(ctx, dst, sqlstore.Filter{})
+		require.ErrorContains(t, err, "poisoned")
+		require.Len(t, mustList(t, s, account(0)), 1)
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 
 	"github.com/xmpp-push/push"
@@ -147,10 +148,69 @@ func insertStatement(table, columns string, rows int) string {
 	return b.String()
 }
 
+// Move is like Purge, but stores the registrations in dst before it deletes
+// them. The zero Filter selects all, so a Move in the other direction undoes
+// the purge. If dst already has one of the registrations, dst keeps its own.
+// Rows are moved unchanged, as by Replace.
+//
+// dst must use another database than s. After an error, a registration can be
+// in both.
+func (s *Store) Move(ctx context.Context, dst *Store, f Filter) (moved int, err error) {
+	if dst.db == s.db {
+		return 0, errors.New("sqlstore: move: both Stores use the same database")
+	}
+	defer s.ForgetAll()
+	defer dst.ForgetAll()
+	where, args, err := s.whereClause(ctx, f)
+	if err != nil {
+		return 0, fmt.Errorf("sqlstore: move: %w", err)
+	}
+	statement := "DELETE FROM {registrations} WHERE " + inSpan + " AND " + where +
+		" RETURNING " + columns
+	for p, err := range s.pages(ctx, f.Account) {
+		if err != nil {
+			return moved, fmt.Errorf("sqlstore: move: %w", err)
+		}
+		var records []record
+		err = s.write(ctx, "", func(ctx context.Context, t *tx) (err error) {
+			records, err = scan(t.changeAndQuery(ctx, statement, p.args(args...)...))
+			if err != nil || len(records) == 0 {
+				return err
+			}
+			// dst commits first, so that it has every row that is deleted,
+			// even if a client has enabled push a moment ago.
+			return dst.insertMissing(ctx, records)
+		})
+		if err != nil {
+			return moved, fmt.Errorf("sqlstore: move: %w", err)
+		}
+		moved += len(records)
+	}
+	return moved, nil
+}
+
+// insertMissing stores the records whose keys s does not have.
+func (s *Store) insertMissing(ctx context.Context, records []record) error {
+	return s.write(ctx, "", func(ctx context.Context, t *tx) error {
+		for batch := range slices.Chunk(records, s.dialect.rowsPerInsert) {
+			var values []any
+			for i := range batch {
+				values = append(values, batch[i].values()...)
+			}
+			insert := insertStatement("{registrations}", columns, len(batch))
+			if _, err := t.change(ctx, insert+" ON CONFLICT DO NOTHING", values...); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
 // Import stores registrations from another server, in one transaction. If s
 // already has one of them, Import replaces it only by one that was enabled
 // later. Import does not limit the registrations of an account. Processes that
-// listen for changes read everything again.
+// listen for changes read everything again. For Filter.Before, the import
+// counts as use.
 func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
 	return s.ImportFrom(ctx, func(yield func(push.Registration, error) bool) {
 		for _, r := range rs {
@@ -172,6 +232,7 @@ func (s *Store) ImportFrom(ctx context.Context, source iter.Seq2[push.Registrati
 		if err := s.allowBulk(ctx, t.Tx); err != nil {
 			return err
 		}
+		enabled := never
 		for r, err := range source {
 			if err != nil {
 				return err
@@ -179,6 +240,10 @@ func (s *Store) ImportFrom(ctx context.Context, source iter.Seq2[push.Registrati
 			if err := s.importOne(ctx, t, query, r); err != nil {
 				return fmt.Errorf("sqlstore: import %s: %w", r.Account, err)
 			}
+			enabled = enabled.union(period{nanos(r.Enabled), nanos(r.Enabled)})
+		}
+		if err := recordImport(ctx, t, enabled); err != nil {
+			return err
 		}
 		return s.announce(ctx, t)
 	})

@@ -49,7 +49,7 @@ type Dialect struct {
 	beforeCommit string
 	// notifyFormat, if set, is a format string that extends a statement so
 	// that it also notifies the other nodes. The statement must return the
-	// keys of the changed rows. The arguments of the format string are the
+	// accounts of the changed rows. The arguments of the format string are the
 	// statement and the numbers of two SQL parameters: the channel, and the
 	// ID of this Store.
 	notifyFormat string
@@ -59,7 +59,7 @@ type Dialect struct {
 	// allowBulk, if set, is a statement that relaxes the time limits of a
 	// transaction that reads or writes a whole table.
 	allowBulk string
-	// rowsPerInsert is the number of rows that Store.Replace inserts with one
+	// rowsPerInsert is the number of rows that Replace and Move insert with one
 	// statement. Each statement costs PostgreSQL a round trip. SQLite looks up
 	// parameters such as $1 in a list, so its time grows with the square of
 	// their number.
@@ -127,7 +127,7 @@ var postgresDialect = Dialect{
 	// to the standby (PreCommit_Notify in src/backend/commands/async.c).
 	// lock_timeout would apply to this lock too, so turn it off.
 	beforeCommit: "SET LOCAL lock_timeout = 0",
-	notifyFormat: `WITH changed AS (%s) SELECT account, service, node FROM changed
+	notifyFormat: `WITH changed AS (%s) SELECT * FROM changed
 		WHERE pg_notify($%d, $%d || ' ' || account) IS NOT NULL`,
 	blockWriters: "LOCK TABLE {registrations}, {kept} IN SHARE ROW EXCLUSIVE MODE",
 	// The time of a statement grows with the table, so it has no limit, as in

@@ -176,9 +176,14 @@ func migrate(ctx context.Context, db *sql.DB, d *Dialect, prefix string, files f
 	if err != nil || version == len(steps) {
 		return false, err
 	}
+	if keepSchema && version == 0 {
+		return false, fmt.Errorf("%w: there are none with the prefix %q; check the name of the "+
+			"database and the prefix, or for a new server run `pushstore migrate`",
+			ErrOlderSchema, prefix)
+	}
 	if keepSchema {
-		return false, fmt.Errorf("%w: the tables with the prefix %q have version %d "+
-			"(0 means that there are none), and this release needs version %d; "+
+		return false, fmt.Errorf("%w: the tables with the prefix %q have version %d, "+
+			"and this release needs version %d; "+
 			"run `pushstore migrate` to upgrade them", ErrOlderSchema, prefix, version, len(steps))
 	}
 	if _, err := conn.ExecContext(ctx, d.beginUpgrade); err != nil {

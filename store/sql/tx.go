@@ -107,13 +107,7 @@ func (t *tx) change(ctx context.Context, query string, args ...any) (int, error)
 // changeAndList is like change, but returns the keys of the changed rows.
 func (t *tx) changeAndList(ctx context.Context, query string,
 	args ...any) (changed []row, err error) {
-	query += " RETURNING account, service, node"
-	if format := t.s.dialect.notifyFormat; format != "" {
-		n := len(args)
-		query = fmt.Sprintf(format, query, n+1, n+2)
-		args = append(args, t.s.Channel(), t.s.senderID)
-	}
-	rows, err := t.query(ctx, query, args...)
+	rows, err := t.changeAndQuery(ctx, query+" RETURNING account, service, node", args...)
 	if err != nil {
 		return nil, err
 	}
@@ -126,4 +120,15 @@ func (t *tx) changeAndList(ctx context.Context, query string,
 		changed = append(changed, r)
 	}
 	return changed, rows.Err()
+}
+
+// changeAndQuery is like change, for a statement that returns columns of the
+// changed rows. One of the columns must be the account.
+func (t *tx) changeAndQuery(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	if format := t.s.dialect.notifyFormat; format != "" {
+		n := len(args)
+		query = fmt.Sprintf(format, query, n+1, n+2)
+		args = append(args, t.s.Channel(), t.s.senderID)
+	}
+	return t.query(ctx, query, args...)
 }

@@ -87,6 +87,11 @@ func testAdministration(t *testing.T, d, other database) {
 	require.NoError(t, err)
 	assert.Equal(t, push.RegistrationCounts{Enabled: n - 275}, counts)
 
+	_, err = backup.Move(ctx, s, unused)
+	require.NoError(t, err)
+	assert.Equal(t, all[:n-1], list(t, s, sqlstore.Filter{})[:n-1])
+	assert.Len(t, list(t, backup, sqlstore.Filter{}), n-275)
+
 	all[0].Options = []push.Field{{Var: "secret", Values: []string{"s3"}}}
 	_, err = s.Enable(ctx, all[0], 0)
 	require.NoError(t, err)

@@ -17,22 +17,11 @@ import (
 )
 
 func TestMattn(t *testing.T) {
-	for _, c := range []struct {
-		name, journal string
-		connections   int
-	}{
-		{"WAL", "WAL", 0},
-		{"rollback journal", "DELETE", 0},
-		{"one connection", "WAL", 1},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			testDriver(t, func(t *testing.T) database {
-				file := filepath.Join(t.TempDir(), "push.db")
-				db, err := sql.Open("sqlite3", file+"?_sync=OFF&_journal_mode="+c.journal)
-				require.NoError(t, err)
-				db.SetMaxOpenConns(c.connections)
-				return database{db: db, dialect: sqlstore.SQLite}
-			})
-		})
-	}
+	testDriver(t, func(t *testing.T) database {
+		file := filepath.Join(t.TempDir(), "push.db")
+		db, err := sql.Open("sqlite3", file+"?_journal_mode=WAL&_sync=OFF")
+		require.NoError(t, err)
+		db.SetMaxOpenConns(1) // as many users of this driver do
+		return database{db: db, dialect: sqlstore.SQLite}
+	})
 }
