@@ -9,11 +9,11 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/store/sql"
-	"github.com/xmpp-push/push/store/sql/sqlite"
 )
 
 // This file implements the commands backup and restore.
@@ -43,8 +43,10 @@ func (c *cli) parseFile(command string, args []string) (string, error) {
 // refuseDatabase returns an error if a file belongs to the database. The
 // database must be open, because its log may not exist otherwise.
 func (c *cli) refuseDatabase(file string) error {
-	if sameFile(c.database, file) || sameFile(c.database+"-wal", file) {
-		return fmt.Errorf("%s is the database itself", file)
+	for _, suffix := range []string{"", "-wal", "-shm"} {
+		if sameFile(followLinks(c.database)+suffix, file) {
+			return fmt.Errorf("%s is the database itself", file)
+		}
 	}
 	return nil
 }
@@ -52,7 +54,7 @@ func (c *cli) refuseDatabase(file string) error {
 // backup writes all data of s to an SQLite file. It touches an existing file
 // only when the new one is complete.
 func (c *cli) backup(ctx context.Context, s *sqlstore.Store, file string) error {
-	old, exists, err := c.findBackup(ctx, file)
+	old, err := c.findBackup(ctx, file)
 	if err != nil {
 		return err
 	}
@@ -61,89 +63,140 @@ func (c *cli) backup(ctx context.Context, s *sqlstore.Store, file string) error 
 		return err
 	}
 	defer os.RemoveAll(dir)
-	made := filepath.Join(dir, "push.db")
-	n, err := c.save(ctx, s, made)
+	made, n, err := c.save(ctx, s, "*.db", dir)
 	if err != nil {
-		return err
+		return fmt.Errorf("%s was not written: %w", file, err)
 	}
-	// A nightly backup keeps one predecessor, so that it does not fill the
-	// disk. But if the database has lost most of its data, the last good backup
-	// gets a name that the next night does not use again.
-	kept := file + ".previous"
-	if n < old-n {
-		kept = file + time.Now().Format(".until-20060102-150405.000")
-		c.warn("the database has far fewer registrations than the backup that is replaced")
-	}
-	if exists {
-		if _, _, err := c.findBackup(ctx, kept); err != nil {
+	if old.exists {
+		kept := c.nameForOld(file, old, n)
+		if _, err := c.findBackup(ctx, kept); err != nil {
 			return err
 		}
 		if err := os.Rename(file, kept); err != nil {
 			return err
 		}
-		defer c.printf("The old backup, with %s, is now %s\n",
-			words.Plural(old, "registration"), kept)
+		if old.isDamaged {
+			c.warn(file + " was damaged, and is now " + kept)
+		} else {
+			defer c.printf("The old backup, with %s, is now %s\n",
+				words.Plural(old.registrations, "registration"), kept)
+		}
 	}
 	if err := os.Rename(made, file); err != nil {
 		return err
+	}
+	// The new name has to survive a power failure too.
+	if folder, err := os.Open(filepath.Dir(file)); err == nil {
+		_ = folder.Sync() // not all systems can do that
+		_ = folder.Close()
 	}
 	c.printf("%s written to %s\n", words.Plural(n, "registration"), file)
 	return nil
 }
 
-// findBackup reports whether a file is a backup, and returns the number of its
-// registrations. A file that is missing or empty is not a backup. For any other
-// file, findBackup returns an error.
-func (c *cli) findBackup(ctx context.Context, file string) (n int, exists bool, err error) {
+// previous ends the name of the backup before the latest one.
+const previous = ".previous"
+
+// nameForOld returns the name that an old backup gets when one with n
+// registrations replaces it.
+//
+// A nightly backup keeps one predecessor, so that it does not fill the disk.
+// But a damaged file must not replace that predecessor. And if the database has
+// lost most of its data, the last good backup gets a name that the next night
+// does not use again.
+func (c *cli) nameForOld(file string, old oldBackup, n int) string {
+	now := time.Now().Format("20060102-150405.000")
+	switch {
+	case old.isDamaged:
+		return file + ".damaged-" + now
+	case n < old.registrations-n:
+		c.warn("the database has far fewer registrations than the backup that is replaced")
+		return file + ".until-" + now
+	}
+	return file + previous
+}
+
+// An oldBackup describes a file that backup may replace.
+type oldBackup struct {
+	exists        bool // the file is neither missing nor empty
+	isDamaged     bool
+	registrations int
+}
+
+// findBackup examines a file. It returns an error unless the file is missing,
+// empty, a backup, or probably a damaged backup.
+func (c *cli) findBackup(ctx context.Context, file string) (oldBackup, error) {
+	var none oldBackup
 	if err := c.refuseDatabase(file); err != nil {
-		return 0, false, err
+		return none, err
 	}
 	// A backup has no log. SQLite would also apply the log to the new file.
-	if log, err := os.Stat(file + "-wal"); err == nil && log.Size() > 0 {
-		return 0, false, fmt.Errorf("%s is not a backup: %[1]s-wal shows that it is in use", file)
+	log := followLinks(file) + "-wal"
+	if info, err := os.Stat(log); err == nil && info.Size() > 0 {
+		return none, fmt.Errorf("%s is not a backup: %s shows that it is in use", file, log)
 	}
 	info, err := os.Stat(file)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
-		return 0, false, nil
+		return none, nil
 	case err != nil:
-		return 0, false, err
+		return none, err
 	case !info.Mode().IsRegular():
-		return 0, false, fmt.Errorf("%s is not a regular file", file)
+		return none, fmt.Errorf("%s is not a regular file", file)
 	case info.Size() == 0:
-		return 0, false, nil
+		return none, nil
+	}
+	err = checkHeader(file)
+	// If there is a predecessor, the file was a backup, whatever it is now.
+	wasBackup := errors.Is(err, errNoBackup) && checkHeader(file+previous) == nil
+	if err != nil && !wasBackup {
+		return none, err
 	}
 	// With the parameter immutable, SQLite neither writes nor locks anything.
 	db, err := sql.Open("sqlite", "file:"+url.PathEscape(file)+"?immutable=1")
 	if err != nil {
-		return 0, false, err
+		return none, err
 	}
 	defer db.Close()
-	n, err = c.count(ctx, db, file)
-	if err != nil {
-		return 0, false, err
+	if other, found := otherTable(ctx, db, c.prefix); found {
+		return none, fmt.Errorf("%s is not a backup: it has the table %q", file, other)
 	}
-	var other string
-	const query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB " +
-		"'sqlite_*' AND name NOT IN ($1||'registrations', $1||'kept', $1||'schema')"
-	if db.QueryRowContext(ctx, query, c.prefix).Scan(&other) != sql.ErrNoRows {
-		return 0, false, fmt.Errorf("%s is not a backup: it has the table %q", file, other)
-	}
-	return n, true, nil
+	n, err := count(ctx, db, c.prefix)
+	isDamaged := err != nil || !isIntact(ctx, db)
+	return oldBackup{exists: true, isDamaged: isDamaged, registrations: n}, ctx.Err()
 }
 
-// count returns the number of registrations in an SQLite file.
-func (c *cli) count(ctx context.Context, db *sql.DB, file string) (n int, err error) {
-	err = db.QueryRowContext(ctx, "SELECT count(*) FROM "+c.prefix+"registrations").Scan(&n)
+var errNoBackup = errors.New("is not a backup; move it away, or choose another name")
+
+// checkHeader returns errNoBackup unless a file begins like an SQLite file
+// (sqlite.org/fileformat.html, §1.3.1), or with the zeros that a crash of the
+// machine can leave.
+func checkHeader(file string) error {
+	f, err := os.Open(file)
 	if err != nil {
-		return 0, fmt.Errorf("%s is not a backup (%w); nothing was changed", file, err)
+		return err
 	}
-	return n, nil
+	defer f.Close()
+	header, err := io.ReadAll(io.LimitReader(f, 16))
+	if err != nil {
+		return err
+	}
+	if !strings.HasPrefix("SQLite format 3", strings.TrimRight(string(header), "\x00")) {
+		return fmt.Errorf("%s %w", file, errNoBackup)
+	}
+	return nil
+}
+
+// isIntact reports whether SQLite can read all pages of a file.
+func isIntact(ctx context.Context, db *sql.DB) bool {
+	var result string
+	err := db.QueryRowContext(ctx, "PRAGMA quick_check(1)").Scan(&result)
+	return err == nil && result == "ok"
 }
 
 // restore replaces all data of s with the data of a file, and does not change
 // the file. If there is a write-ahead log beside the file, restore reads the
-// log too.
+// log too. For the undo file of a purge, restore calls undoPurge instead.
 func (c *cli) restore(ctx context.Context, s *sqlstore.Store, file string) error {
 	if err := c.refuseDatabase(file); err != nil {
 		return err
@@ -154,25 +207,25 @@ func (c *cli) restore(ctx context.Context, s *sqlstore.Store, file string) error
 	}
 	defer os.RemoveAll(dir)
 	copied := filepath.Join(dir, "push.db")
-	if err := copyFile(copied, file); err != nil {
+	if err := copyDatabase(copied, file); err != nil {
 		return err
 	}
-	if err := copyFile(copied+"-wal", file+"-wal"); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	db, err := sqlite.Open(copied)
+	db, err := openFile(copied)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	n, err := c.count(ctx, db, file)
+	if _, err := count(ctx, db, undoPrefix); err == nil {
+		return c.undoPurge(ctx, s, copied)
+	}
+	n, err := count(ctx, db, c.prefix)
 	if err != nil {
-		return err
+		return fmt.Errorf("%s is not a backup (%w); nothing was changed", file, err)
 	}
 	if n == 0 {
 		c.warn(file + " has no registrations, so no phone will be notified")
 	}
-	from, err := c.openFile(ctx, db)
+	from, err := sqlstore.Open(ctx, db, sqlstore.SQLite, &sqlstore.Options{Prefix: c.prefix})
 	if err != nil {
 		return err
 	}
@@ -198,57 +251,24 @@ func (c *cli) saveForUndo(ctx context.Context, s *sqlstore.Store) (string, error
 		dir = "."
 	}
 	pattern := time.Now().Format("before-restore-20060102-150405-*.db")
-	f, err := os.CreateTemp(dir, pattern)
-	if err != nil {
-		f, err = os.CreateTemp("", pattern)
-	}
-	if err != nil {
-		return "", err
-	}
-	_ = f.Close() // nothing was written
-	if _, err := c.save(ctx, s, f.Name()); err != nil {
-		return "", errors.Join(err, os.Remove(f.Name()))
-	}
-	return f.Name(), nil
+	file, _, err := c.save(ctx, s, pattern, dir, os.TempDir())
+	return file, err
 }
 
-// save writes all data of s to a new or empty SQLite file, and returns the
-// number of registrations.
-func (c *cli) save(ctx context.Context, s *sqlstore.Store, file string) (n int, err error) {
-	db, err := sqlite.Open(file)
+// save writes all data of s to a new SQLite file, which createFile names. It
+// returns the name and the number of registrations.
+func (c *cli) save(ctx context.Context, s *sqlstore.Store, pattern string,
+	folders ...string) (file string, n int, err error) {
+	file, err = createFile(pattern, folders...)
 	if err != nil {
-		return 0, err
+		return "", 0, err
 	}
-	defer func() { err = errors.Join(err, db.Close()) }()
-	to, err := c.openFile(ctx, db)
-	if err != nil {
-		return 0, err
-	}
-	return to.Replace(ctx, s)
-}
-
-// openFile returns the Store of an SQLite file, and upgrades its tables.
-func (c *cli) openFile(ctx context.Context, db *sql.DB) (*sqlstore.Store, error) {
-	options := &sqlstore.Options{Prefix: c.prefix, CacheSize: -1}
-	return sqlstore.Open(ctx, db, sqlstore.SQLite, options)
-}
-
-func copyFile(dst, src string) error {
-	r, err := os.Open(src)
-	if err != nil {
+	err = withFile(ctx, file, c.prefix, func(to *sqlstore.Store) (err error) {
+		n, err = to.Replace(ctx, s)
 		return err
-	}
-	defer r.Close()
-	w, err := os.OpenFile(dst, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	})
 	if err != nil {
-		return err
+		return "", 0, errors.Join(err, os.Remove(file))
 	}
-	_, err = io.Copy(w, r)
-	return errors.Join(err, w.Close())
-}
-
-func sameFile(a, b string) bool {
-	infoA, errA := os.Stat(a)
-	infoB, errB := os.Stat(b)
-	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
+	return file, n, nil
 }

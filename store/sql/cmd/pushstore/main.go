@@ -2,12 +2,12 @@
 // database. It can be used while servers use the database.
 //
 //	list [filter]                   print registrations
-//	purge filter                    delete registrations
+//	purge [-dry-run] filter         delete registrations
 //	delete ACCOUNT SERVICE [NODE]   delete a lost device
 //	revive -service S [-cause C] [-since 24h]
 //	                                enable registrations again
 //	backup FILE                     write all data to a file
-//	restore FILE                    replace all data
+//	restore FILE                    replace all data, or undo a purge
 //	import [-write] FILE            add the registrations of another server
 //	exporter prosody|ejabberd       print a program that writes that file
 //	key FILE                        create an encryption key
@@ -20,6 +20,10 @@
 // service has disabled. Without -write, the command import only prints what it
 // would do. The README of package sqlstore describes its file.
 //
+// The command purge moves the registrations to a file, from which restore can
+// add them again. With only -account, it erases the account and keeps no copy.
+// With -dry-run, it only prints what it would delete.
+//
 // The command backup replaces only an empty file or a backup, which it keeps
 // under another name. The command restore reads a backup of any database, or a
 // copy of an SQLite database. It first saves the current data in a new file.
@@ -28,9 +32,9 @@
 // Other servers notice it within minutes, when they read the account again.
 //
 // A filter consists of one or more of the flags -account, -service, -older and
-// -disabled. -older selects registrations without an enable or a successful
-// publish for this time. The flags of a filter, of revive and of import follow
-// the command. All other flags precede it.
+// -disabled. -older selects registrations without an enable, an import or a
+// successful publish for this time. The flags of list, purge, revive and import
+// follow the command. All other flags precede it.
 //
 // The flag -database is the name of a file, a URL such as postgres://…, or a
 // libpq connection string. If it contains a password, set the environment
@@ -54,6 +58,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/internal/textfile"
 	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
@@ -61,7 +66,8 @@ import (
 )
 
 const synopsis = `Usage:
-       pushstore [flags] list|purge [-account A] [-service S] [-older 30d] [-disabled]
+       pushstore [flags] list [-json] [-account A] [-service S] [-older 30d] [-disabled]
+       pushstore [flags] purge [-dry-run] [-account A] [-service S] [-older 30d] [-disabled]
        pushstore [flags] delete ACCOUNT SERVICE [NODE]
        pushstore [flags] revive -service S [-cause CONDITION] [-since 24h]
        pushstore [flags] backup|restore FILE
@@ -97,6 +103,8 @@ type cli struct {
 	database string
 	prefix   string
 	keys     sqlstore.Keyring
+
+	db *sql.DB // the database, while a task runs
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -114,6 +122,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	c.prefix = cmp.Or(c.prefix, "push_") // as in sqlstore.Options
 	command := c.flags.Arg(0)
+	c.reportUnused(command, args)
 	args = c.flags.Args()[1:]
 	switch command {
 	case "key":
@@ -137,6 +146,24 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	return c.do(ctx, t)
+}
+
+// reportUnused warns of the flags before a command that have no effect. They
+// are no error, because a script may give the same flags to each command.
+func (c *cli) reportUnused(command string, args []string) {
+	for _, name := range setting.Repeated(c.flags, args) {
+		if name != "key" {
+			c.warn("only the last -" + name + " has an effect")
+		}
+	}
+	usesDatabase := command != "key" && command != "exporter"
+	usesKeys := command == "reseal" || command == "import" || command == "list"
+	c.flags.Visit(func(f *flag.Flag) {
+		isKey := f.Name == "key" || f.Name == "current"
+		if !usesDatabase || isKey && !usesKeys {
+			c.warn("-" + f.Name + " has no effect with " + command)
+		}
+	})
 }
 
 // isOneWord reports whether args is a single argument that is not a flag.
@@ -175,6 +202,9 @@ func (c *cli) addKey(value string) error {
 	key, err := hex.DecodeString(strings.TrimSpace(string(textfile.UTF8(text))))
 	if err != nil {
 		return fmt.Errorf("%s contains other characters than hexadecimal digits", file)
+	}
+	if c.keys.Keys[id] != nil {
+		c.warn("only the last -key with the ID " + id + " has an effect")
 	}
 	c.keys.Keys[id] = key
 	return nil
@@ -220,6 +250,7 @@ func (c *cli) do(ctx context.Context, t task) error {
 		return err
 	}
 	defer db.Close()
+	c.db = db
 	if isNew { // the name may be mistyped, or relative to another folder
 		path, err := filepath.Abs(c.database)
 		if err != nil {
@@ -237,8 +268,15 @@ func (c *cli) do(ctx context.Context, t task) error {
 		KeepSchema: !t.creates, // an upgrade would prevent an older server from starting
 		CacheSize:  -1,
 		Keys:       c.keys,
-		Corrupt:    func(e *sqlstore.CorruptError) { c.warn(e.Error()) },
+		Corrupt: func(e *sqlstore.CorruptError) {
+			if !t.needsNoKey || !errors.Is(e, sqlstore.ErrKey) {
+				c.warn(e.Error())
+			}
+		},
 	})
+	if errors.Is(err, sqlstore.ErrOlderSchema) && dialect == sqlstore.SQLite {
+		return c.explainSchema(ctx, err)
+	}
 	if err != nil {
 		return err
 	}
@@ -256,6 +294,21 @@ func (c *cli) do(ctx context.Context, t task) error {
 	}
 	c.printf("%s\n", announced)
 	return nil
+}
+
+// explainSchema returns the error for an SQLite file without current tables.
+// The Store's error advises migrate, which is wrong if the user has named
+// another of the server's files.
+func (c *cli) explainSchema(ctx context.Context, storeErr error) error {
+	if _, err := count(ctx, c.db, c.prefix); err == nil {
+		return storeErr
+	}
+	other, found := otherTable(ctx, c.db, c.prefix)
+	if !found {
+		return storeErr
+	}
+	return fmt.Errorf("%s has tables such as %q, but not %sregistrations; name the file in which "+
+		"the server keeps its devices, often push.db, or give -prefix", c.database, other, c.prefix)
 }
 
 // findTables is the query of checkSchema. $1 is the name of a table.

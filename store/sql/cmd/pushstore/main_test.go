@@ -17,6 +17,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
+	"github.com/xmpp-push/push/wishes"
 )
 
 func TestMain(m *testing.M) {
@@ -69,6 +70,7 @@ func TestCommands(t *testing.T) {
 }
 
 func testCommands(t *testing.T, database string) {
+	isolateCache(t)
 	ctx := context.Background()
 	for _, look := range []string{"list", "reseal"} { // these do not create tables
 		if _, err := command(t, "-database", database, "-prefix", "look_", look); err == nil {
@@ -187,6 +189,10 @@ func TestUsage(t *testing.T) {
 		{"-database", file, "revive", "-service", "push.example.net", "now"},
 		{"-database", file, "purge", "-account", "juliet@example.com", "-older", "-720h"},
 		{"-database", file, "purge", "-older", "6M"},
+		{"-database", file, "purge", "-account", "juliet@example.com/old"},
+		{"-database", file, "delete", "juliet@example.com/old", "push.example.net"},
+		{"-database", file, "purge", "-account", "a@example.com", "-account=b@example.com"},
+		{"-database", file, "purge", "-dry-run", "-older", "9d", "-older", "1d"},
 		{"-database", file, "revive", "-service", "push.example.net", "-since", "-24h"},
 	} {
 		if out, err := command(t, args...); !errors.Is(err, errUsage) || out == "" {
@@ -207,6 +213,53 @@ func TestUsage(t *testing.T) {
 	if _, err := os.Stat(file); err == nil {
 		t.Error("list created the missing database")
 	}
+}
+
+func TestArgumentsWithoutEffect(t *testing.T) {
+	addDevice(t, use(t, "push.db"), juliet, "n1", 0)
+	must(t, "key", "k1")
+	for args, want := range map[string]string{
+		"-database other.db -database push.db list": "only the last -database",
+		"-key k1=k1 -current k1 backup saved.db":    "-current has no effect with backup",
+		"list -account juliet@example.com/phone":    "a resource selects no device",
+		"purge -disabled -older 0":                  "-older=0s has no effect",
+	} {
+		assert.Contains(t, must(t, strings.Fields(args)...), want)
+	}
+	_, err := command(t, "purge", "-account", "juliet")
+	assert.ErrorContains(t, err, "not an address")
+	assert.Contains(t, must(t, "purge", "-account", juliet, "-disabled=false"), "To undo this")
+}
+
+func TestList(t *testing.T) {
+	s := use(t, "push.db")
+	require.NoError(t, s.Import(t.Context(), []push.Registration{
+		{Account: juliet, Client: "/phone", Health: push.Health{Errors: 2}},
+		{Account: juliet, Key: push.Key{Node: "n2"}, Wishes: &wishes.Wishes{Name: "iPad\u009b"}},
+	}))
+	out := must(t, "list", "-account", juliet)
+	assert.Contains(t, out, "\terrors 2, refusals 0\tenabled\tdevice phone\n")
+	assert.Contains(t, out, `device "iPad\u009b"`)
+	assert.Contains(t, must(t, "list", "-account", juliet, "-json"), `"name":"iPad\u009b"`)
+}
+
+func TestWebPushService(t *testing.T) {
+	key := push.Key{Service: "https://push.example.net:8443", Node: push.Push2Node + "browser"}
+	_, err := use(t, "push.db").Enable(t.Context(), push.Registration{Account: juliet, Key: key}, 0)
+	require.NoError(t, err)
+	assert.Contains(t, must(t, "purge", "-service", key.Service+"/", "-dry-run"), "1 of 1 device")
+	must(t, "delete", juliet, key.Service, key.Node)
+}
+
+func TestOtherDatabase(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "server.db")
+	db, _, err := open(file, true)
+	require.NoError(t, err)
+	_, err = db.Exec("CREATE TABLE messages (body)")
+	require.NoError(t, errors.Join(err, db.Close()))
+	_, err = command(t, "-database", file, "list")
+	require.ErrorContains(t, err, `has tables such as "messages"`)
+	assert.NotContains(t, err.Error(), "migrate")
 }
 
 // TestNewDatabase checks that a command does not silently create a database

@@ -19,6 +19,7 @@ import (
 // it.
 func TestSeparateAdministrator(t *testing.T) {
 	admin := pgtest.New(t, false).URL
+	isolateCache(t)
 	server := strings.Replace(admin, "postgres@", "xmpp@", 1)
 	db, err := postgres.Open(admin)
 	require.NoError(t, err)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -12,14 +13,16 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/setting"
+	"github.com/xmpp-push/push/internal/textfile"
 	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/store/sql"
 )
@@ -38,6 +41,8 @@ type task struct {
 	onlyReads bool
 	// announces is set if servers have to be notified afterwards.
 	announces bool
+	// needsNoKey is set if a missing encryption key deserves no warning.
+	needsNoKey bool
 }
 
 func (c *cli) parseTask(command string, args []string) (task, error) {
@@ -75,8 +80,8 @@ func (c *cli) refuseArguments(command string, args []string) error {
 }
 
 // parseFlags parses the arguments of a command that accepts only flags. It
-// refuses an empty value and a negative duration, which would select more
-// registrations than the user meant.
+// refuses a repeated flag, an empty value and a negative duration, which would
+// select other registrations than the user meant.
 func (c *cli) parseFlags(flags *flag.FlagSet, args []string) error {
 	if err := flags.Parse(args); err != nil {
 		return errUsage
@@ -84,11 +89,16 @@ func (c *cli) parseFlags(flags *flag.FlagSet, args []string) error {
 	if flags.NArg() > 0 {
 		return c.refuse(fmt.Sprintf("unexpected %q", flags.Arg(0)))
 	}
+	if names := setting.Repeated(flags, args); len(names) > 0 {
+		return c.refuse("-" + names[0] + " is given twice; run the command once for each value")
+	}
 	var err error
 	flags.Visit(func(f *flag.Flag) {
 		text := f.Value.String()
 		if d, _ := time.ParseDuration(text); text == "" || d < 0 {
 			err = c.refuse("-" + f.Name + " must not be empty or negative")
+		} else if text == f.DefValue && selects(f) {
+			c.warn(fmt.Sprintf("-%s=%s has no effect", f.Name, text))
 		}
 	})
 	return err
@@ -107,66 +117,51 @@ func (c *cli) listTask(args []string) (task, error) {
 	if err != nil {
 		return task{}, err
 	}
+	if filter.hasResource {
+		c.warn("a resource selects no device, so all of the account's devices are listed")
+	}
 	write := writeText
 	if *asJSON {
 		write = writeJSON
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
-		for r, err := range s.All(ctx, filter) {
-			if err != nil {
-				return err
-			}
-			if err := write(c.stdout, r); err != nil {
-				return err
-			}
+		names, err := deviceNames(ctx, s, filter.Account)
+		if err != nil {
+			return err
 		}
-		return nil
-	}
-	return task{run: run, onlyReads: true}, nil
-}
-
-func (c *cli) purgeTask(args []string) (task, error) {
-	filter, err := c.parseFilter(c.newFlags("purge"), args)
-	if err != nil {
-		return task{}, err
-	}
-	run := func(ctx context.Context, s *sqlstore.Store) error {
-		n, err := s.Purge(ctx, filter)
-		if errors.Is(err, sqlstore.ErrFilter) {
-			return errors.New(
-				"purge needs at least one of -account, -service, -older and -disabled")
-		}
-		c.printf("%s deleted\n", words.Plural(n, "registration"))
+		_, err = filter.each(ctx, s, func(r push.Registration) error {
+			return write(c.stdout, r, names[r.Key])
+		})
 		return err
 	}
-	return task{run: run, step: "deleting", announces: true}, nil
+	return task{run: run, onlyReads: true, needsNoKey: true}, nil
 }
 
-// parseFilter adds the flags of a filter to flags, and parses args.
-func (c *cli) parseFilter(flags *flag.FlagSet, args []string) (sqlstore.Filter, error) {
-	var f sqlstore.Filter
-	flags.Var((*jidFlag)(&f.Account), "account", "bare `JID`")
-	flags.Var((*jidFlag)(&f.Service), "service", "`JID` of the push service")
-	flags.BoolVar(&f.Disabled, "disabled", false, "only registrations that errors disabled")
-	var older time.Duration
-	setting.DurationVar(flags, &older, "older", 0,
-		"only registrations without an enable or a successful publish for this `time`")
-	if err := c.parseFlags(flags, args); err != nil {
-		return f, err
+// deviceNames returns the names that the devices of an account have given
+// themselves. They are stored with the secrets, which Store.All leaves out.
+func deviceNames(ctx context.Context, s *sqlstore.Store,
+	account string) (map[push.Key]string, error) {
+	rs, err := s.List(ctx, account)
+	names := make(map[push.Key]string)
+	for _, r := range rs {
+		if r.Wishes != nil {
+			names[r.Key] = r.Wishes.Name
+		}
 	}
-	if older > 0 {
-		f.Before = time.Now().Add(-older)
-	}
-	f.Account = addr.Bare(f.Account)
-	return f, nil
+	return names, err
 }
 
-// jidFlag is a flag whose value is a JID in prepared form.
+// jidFlag is a flag whose value is a JID in prepared form, or the origin of a
+// Web Push service.
 type jidFlag string
 
 func (f *jidFlag) String() string { return string(*f) }
 
 func (f *jidFlag) Set(text string) error {
+	if strings.HasPrefix(text, "https://") { // see push.Key.IsWebPush
+		*f = jidFlag(strings.ToLower(strings.TrimSuffix(text, "/")))
+		return nil
+	}
 	j, err := parseJID(text)
 	*f = jidFlag(j.String())
 	return err
@@ -184,13 +179,20 @@ func (c *cli) deleteTask(args []string) (task, error) {
 		return task{}, c.refuse("NODE is empty; leave it out to delete all devices at the service")
 	}
 	account, accountErr := parseJID(args[0])
-	service, serviceErr := parseJID(args[1])
+	var service jidFlag
+	serviceErr := service.Set(args[1])
 	if err := errors.Join(accountErr, serviceErr); err != nil {
 		return task{}, c.usage(err.Error())
 	}
 	key := push.Key{Service: service.String()}
 	if len(args) == 3 {
 		key.Node = args[2]
+	}
+	if account.Resourcepart() != "" {
+		if key.Node == "" {
+			return task{}, c.refuse(resourceProblem)
+		}
+		c.warn("the resource has no effect, because NODE selects the device")
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		removed, err := s.Remove(ctx, account.Bare().String(), key)
@@ -219,7 +221,7 @@ func (c *cli) reviveTask(args []string) (task, error) {
 		return task{}, c.refuse("revive needs -service")
 	}
 	// Accept the form auth/forbidden, which the inspector shows.
-	if _, condition, ok := strings.Cut(r.Cause, "/"); ok {
+	if _, condition, _ := strings.Cut(r.Cause, "/"); condition != "" {
 		r.Cause = condition
 	}
 	if since > 0 {
@@ -303,6 +305,7 @@ type line struct {
 	Service   string    `json:"service"`
 	Node      string    `json:"node"`
 	Client    string    `json:"client,omitempty"`
+	Name      string    `json:"name,omitempty"`
 	Enabled   time.Time `json:"enabled"`
 	Succeeded time.Time `json:"succeeded,omitzero"`
 	Errors    int       `json:"errors,omitempty"`
@@ -311,12 +314,13 @@ type line struct {
 	Cause     string    `json:"cause,omitempty"`
 }
 
-func writeJSON(w io.Writer, r push.Registration) error {
-	return json.NewEncoder(w).Encode(line{
+func writeJSON(w io.Writer, r push.Registration, name string) error {
+	return json.NewEncoder(textfile.JSONWriter{W: w}).Encode(line{
 		Account:   r.Account,
 		Service:   r.Service,
 		Node:      r.Node,
 		Client:    r.Client,
+		Name:      name,
 		Enabled:   r.Enabled,
 		Succeeded: r.Health.Succeeded,
 		Errors:    r.Health.Errors,
@@ -326,15 +330,27 @@ func writeJSON(w io.Writer, r push.Registration) error {
 	})
 }
 
-func writeText(w io.Writer, r push.Registration) error {
+func writeText(w io.Writer, r push.Registration, name string) error {
 	h := r.Health
 	state := "enabled"
 	if !h.Disabled.IsZero() {
-		state = "disabled " + day(h.Disabled) + " " + h.Cause
+		state = "disabled " + day(h.Disabled) + " " + printable(h.Cause)
 	}
-	_, err := fmt.Fprintf(w, "%s\t%s\t%q\tenabled %s\tsucceeded %s\terrors %d+%d\t%s\n", r.Account,
-		r.Service, r.Node, day(r.Enabled), day(h.Succeeded), h.Errors, h.Refusals, state)
+	device := cmp.Or(name, strings.TrimPrefix(r.Client, "/"), "unknown")
+	// Scripts count the columns, so a new one belongs at the end.
+	_, err := fmt.Fprintf(w,
+		"%s\t%s\t%q\tenabled %s\tsucceeded %s\terrors %d, refusals %d\t%s\tdevice %s\n",
+		printable(r.Account), printable(r.Service), r.Node, day(r.Enabled), day(h.Succeeded),
+		h.Errors, h.Refusals, state, printable(device))
 	return err
+}
+
+// printable quotes a text if it has a character that could control a terminal.
+func printable(text string) string {
+	if strings.ContainsFunc(text, unicode.IsControl) {
+		return strconv.Quote(text)
+	}
+	return text
 }
 
 func day(t time.Time) string {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -106,6 +105,7 @@ func TestRunningServer(t *testing.T) {
 
 func testRunningServer(t *testing.T, database string) {
 	t.Chdir(t.TempDir()) // restore writes a file there
+	isolateCache(t)
 	e, _ := server(t, database)
 	phone := push.SessionID{Account: juliet, ID: "s1"}
 	handle := func(ev push.Event) {
@@ -286,6 +286,38 @@ func TestBackupKeepsFiles(t *testing.T) {
 	assert.Contains(t, must(t, "restore", files[2]), "1 registration written")
 }
 
+func TestBackupAfterDamage(t *testing.T) {
+	addDevice(t, use(t, "push.db"), juliet, "n1", 0)
+	must(t, "backup", "good.db")
+	data, err := os.ReadFile("good.db")
+	require.NoError(t, err)
+	good := string(data)
+	zeros := strings.Repeat("\x00", 4096)
+	write(t, "overwritten.previous", good)
+	for file, damaged := range map[string]string{
+		"half":        good[:len(good)/2],
+		"first-page":  zeros + good[len(zeros):],
+		"last-page":   good[:len(good)-len(zeros)] + zeros,
+		"overwritten": "other data",
+	} {
+		assert.Contains(t, must(t, "backup", write(t, file, damaged)), "is now "+file+".damaged-")
+		assert.Contains(t, must(t, "restore", file), "1 registration written")
+	}
+	write(t, "good.db.previous", good[:len(good)/2])
+	must(t, "backup", "good.db")
+}
+
+// TestLinkToDatabase checks that the commands find the log of a database, which
+// is beside the target of a symbolic link.
+func TestLinkToDatabase(t *testing.T) {
+	use(t, "push.db")
+	addDevice(t, store(t, "running.db"), juliet, "n1", 0)
+	require.NoError(t, os.Symlink("running.db", "link.db"))
+	_, err := command(t, "backup", "link.db")
+	assert.ErrorContains(t, err, "it is in use")
+	assert.Contains(t, must(t, "restore", "link.db"), "1 registration written")
+}
+
 func TestUndoRestore(t *testing.T) {
 	t.Run("sqlite", func(t *testing.T) { testUndoRestore(t, "push.db") })
 	t.Run("postgres", func(t *testing.T) { testUndoRestore(t, pgtest.New(t, false).URL) })
@@ -302,9 +334,7 @@ func testUndoRestore(t *testing.T, database string) {
 	out := must(t, "restore", "empty.db")
 	assert.Contains(t, out, "empty.db has no registrations")
 	assert.Empty(t, must(t, "list"))
-	undo := regexp.MustCompile("To undo this, restore (.*)").FindStringSubmatch(out)
-	require.NotNil(t, undo, out)
-	must(t, "restore", undo[1])
+	must(t, "restore", undoFile(t, out))
 	assert.Contains(t, must(t, "list"), juliet)
 }
 

@@ -1,0 +1,115 @@
+package main
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"io"
+	"net/url"
+	"os"
+	"path/filepath"
+
+	"github.com/xmpp-push/push/store/sql"
+)
+
+// This file handles the SQLite files that the commands write: backups and undo
+// files.
+
+// openFile opens an existing SQLite file, which may be empty.
+//
+// Unlike sqlite.Open, it does not turn on WAL mode. In that mode, the data need
+// twice the room, and reach the file only when it is closed. SQLite reports no
+// error if the disk is too full for that.
+func openFile(file string) (*sql.DB, error) {
+	return sql.Open("sqlite", "file:"+url.PathEscape(file)+"?mode=rw"+
+		"&_pragma=busy_timeout(5000)&_pragma=synchronous(EXTRA)&_pragma=secure_delete(ON)")
+}
+
+// withFile calls f with the Store of an SQLite file. It creates or upgrades the
+// tables first.
+func withFile(ctx context.Context, file, prefix string, f func(*sqlstore.Store) error) (err error) {
+	db, err := openFile(file)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	s, err := sqlstore.Open(ctx, db, sqlstore.SQLite, &sqlstore.Options{Prefix: prefix})
+	if err != nil {
+		return err
+	}
+	return f(s)
+}
+
+// createFile creates an empty file that only its owner can read, in the first
+// folder that allows it. The pattern is that of os.CreateTemp.
+func createFile(pattern string, folders ...string) (string, error) {
+	var errs []error
+	for _, folder := range folders {
+		_ = os.MkdirAll(folder, 0o700) // if this fails, so does CreateTemp
+		f, err := os.CreateTemp(folder, pattern)
+		if err == nil {
+			return filepath.Clean(f.Name()), f.Close()
+		}
+		errs = append(errs, err)
+	}
+	return "", errors.Join(errs...)
+}
+
+// count returns the number of registrations in an SQLite file.
+func count(ctx context.Context, db *sql.DB, prefix string) (n int, err error) {
+	err = db.QueryRowContext(ctx, "SELECT count(*) FROM "+prefix+"registrations").Scan(&n)
+	return n, err
+}
+
+// otherTable returns the name of a table in an SQLite file that is not one of
+// the Store's tables. found is false if there is none, or the file is damaged.
+func otherTable(ctx context.Context, db *sql.DB, prefix string) (name string, found bool) {
+	const query = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB " +
+		"'sqlite_*' AND name NOT IN ($1||'registrations', $1||'kept', $1||'schema')"
+	err := db.QueryRowContext(ctx, query, prefix).Scan(&name)
+	return name, err == nil
+}
+
+// followLinks returns the file to which a path leads, or the path itself if
+// there is no such file. SQLite keeps its log beside that file.
+func followLinks(path string) string {
+	target, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return path
+	}
+	return target
+}
+
+// copyDatabase copies an SQLite file with its log or journal.
+func copyDatabase(dst, src string) error {
+	if err := copyFile(dst, src); err != nil {
+		return err
+	}
+	for _, suffix := range []string{"-wal", "-journal"} {
+		err := copyFile(dst+suffix, followLinks(src)+suffix)
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+func copyFile(dst, src string) error {
+	r, err := os.Open(src)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	w, err := os.OpenFile(dst, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(w, r)
+	return errors.Join(err, w.Close())
+}
+
+func sameFile(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
+}

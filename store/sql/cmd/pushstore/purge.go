@@ -1,0 +1,230 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
+	"github.com/xmpp-push/push/store/sql"
+)
+
+// This file implements the command purge.
+//
+// A purge moves the registrations to a new undo file. That file has the format
+// of a backup, but its tables have the prefix undoPrefix. The command restore
+// knows the file by that prefix, and adds its rows to the database instead of
+// replacing all data.
+
+const (
+	undoPrefix = "pushstore_undo_"
+	// maxUndoAge and maxUndoFiles limit the undo files of a database.
+	maxUndoAge   = 30 * 24 * time.Hour
+	maxUndoFiles = 30
+)
+
+func (c *cli) purgeTask(args []string) (task, error) {
+	flags := c.newFlags("purge")
+	dryRun := flags.Bool("dry-run", false, "only print what would be deleted")
+	f, err := c.parseFilter(flags, args)
+	if err != nil {
+		return task{}, err
+	}
+	if f.Filter == (sqlstore.Filter{}) {
+		return task{}, errors.New(
+			"purge needs at least one of -account, -service, -older and -disabled")
+	}
+	if f.hasResource {
+		return task{}, c.refuse(resourceProblem)
+	}
+	run := func(ctx context.Context, s *sqlstore.Store) error { return c.purge(ctx, s, f, *dryRun) }
+	return task{run: run, step: "selecting", onlyReads: *dryRun, announces: !*dryRun}, nil
+}
+
+func (c *cli) purge(ctx context.Context, s *sqlstore.Store, f filter, dryRun bool) error {
+	selected, err := f.each(ctx, s, func(push.Registration) error { return nil })
+	if err != nil {
+		return err
+	}
+	counts, err := s.Count(ctx)
+	if err != nil {
+		return err
+	}
+	total := counts.Enabled + counts.Untried + counts.Failing + counts.Disabled
+	selection := fmt.Sprintf("%v: %d of %s", f, selected, words.Plural(total, "device"))
+	if dryRun {
+		c.printf("%s\nNothing was changed. To delete, leave out -dry-run.\n", selection)
+		return nil
+	}
+	c.progress.begin("deleting")
+	undo, err := c.findUndoPlace(ctx)
+	if err != nil {
+		return err
+	}
+	defer undo.removeOld()
+	var deleted int
+	var file string
+	switch {
+	case f.isWholeAccount:
+		deleted, err = c.erase(ctx, s, f.Account, undo)
+	case selected > 0:
+		deleted, file, err = undo.move(ctx, s, f.Filter)
+		// A nightly purge must also work on a full or read-only disk. But a
+		// purge of most devices is probably a slip.
+		if err != nil && ctx.Err() == nil && selected <= total/2 {
+			c.warn(fmt.Sprintf("%v; deleting the remaining devices without a copy", err))
+			var rest int
+			rest, err = s.Purge(ctx, f.Filter)
+			deleted += rest
+		}
+	}
+	// Scripts read the number at the beginning of the output.
+	c.printf("%s deleted\n%s\n", words.Plural(deleted, "registration"), selection)
+	if file != "" {
+		c.printf("To undo this, restore %s\n", file)
+	}
+	return err
+}
+
+// erase removes all data of an account from the database, its log and its undo
+// files. It returns the number of registrations that the database had.
+func (c *cli) erase(ctx context.Context, s *sqlstore.Store, account string,
+	undo undoPlace) (int, error) {
+	removed, err := s.Remove(ctx, account, push.Key{})
+	if err != nil {
+		return 0, err
+	}
+	for _, file := range undo.files() {
+		err := withFile(ctx, file, undoPrefix, func(saved *sqlstore.Store) error {
+			_, err := saved.Remove(ctx, account, push.Key{})
+			return err
+		})
+		if err != nil {
+			c.warn(fmt.Sprintf("%s may still contain the account: %v", file, err))
+		}
+	}
+	if !postgresName.MatchString(c.database) {
+		if err := c.emptyLog(ctx); err != nil {
+			c.warn(fmt.Sprintf("SQLite's log may still contain the account: %v", err))
+		}
+	}
+	return len(removed), nil
+}
+
+// emptyLog empties the write-ahead log of an SQLite database.
+func (c *cli) emptyLog(ctx context.Context) error {
+	for range 20 { // each try blocks the server's changes for up to 100 ms
+		var busy bool
+		row := c.db.QueryRowContext(ctx, "PRAGMA wal_checkpoint(TRUNCATE)")
+		if err := row.Scan(&busy, new(int), new(int)); err != nil || !busy {
+			return err
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	return errors.New("the database is busy; repeat the command later")
+}
+
+// An undoPlace says where the undo files of a database are.
+type undoPlace struct {
+	folders []string // a new file goes into the first one that is writable
+	name    string   // the beginning of each file's name, which its time follows
+}
+
+// undoTime is the layout of the time in the name of an undo file, in UTC.
+const undoTime = "20060102-150405.000"
+
+// findUndoPlace returns the place of the database's undo files. It does not
+// depend on the current folder, so that later commands find the files.
+func (c *cli) findUndoPlace(ctx context.Context) (undoPlace, error) {
+	suffix := "." + c.prefix + "purged-"
+	if !postgresName.MatchString(c.database) {
+		path := followLinks(c.database)
+		return undoPlace{[]string{filepath.Dir(path)}, filepath.Base(path) + suffix}, nil
+	}
+	var folders []string
+	if cache, err := os.UserCacheDir(); err == nil {
+		folders = append(folders, filepath.Join(cache, "pushstore"))
+	}
+	const query = `SELECT regexp_replace(current_database() || '.' || relnamespace::regnamespace,
+		'[^\w.]', '_', 'g') FROM pg_catalog.pg_class WHERE oid = to_regclass($1)`
+	var name string
+	err := c.db.QueryRowContext(ctx, query, c.prefix+"registrations").Scan(&name)
+	return undoPlace{append(folders, os.TempDir()), name + suffix}, err
+}
+
+// move moves the registrations that f selects to a new undo file. It returns
+// their number and the name of the file, even if it has moved only some.
+func (p undoPlace) move(ctx context.Context, s *sqlstore.Store,
+	f sqlstore.Filter) (moved int, file string, err error) {
+	file, err = createFile(p.name+time.Now().UTC().Format(undoTime)+"-*.db", p.folders...)
+	if err != nil {
+		return 0, "", fmt.Errorf("creating the undo file: %w", err)
+	}
+	isEmpty := true
+	err = withFile(ctx, file, undoPrefix, func(saved *sqlstore.Store) (err error) {
+		moved, err = s.Move(ctx, saved, f)
+		// Even after an error, a transaction may have been committed.
+		counts, countErr := saved.Count(ctx)
+		isEmpty = countErr == nil && counts == push.RegistrationCounts{}
+		return err
+	})
+	if err != nil {
+		err = fmt.Errorf("moving the devices to %s: %w", file, err)
+	}
+	if isEmpty {
+		return 0, "", errors.Join(err, os.Remove(file))
+	}
+	return moved, file, err
+}
+
+// files returns the names of the undo files, the newest first.
+func (p undoPlace) files() (files []string) {
+	for _, folder := range p.folders {
+		entries, _ := os.ReadDir(folder) // the folder need not exist
+		for _, e := range entries {
+			if e.Type().IsRegular() && !p.timeOf(e.Name()).IsZero() {
+				files = append(files, filepath.Join(folder, e.Name()))
+			}
+		}
+	}
+	slices.SortFunc(files, func(a, b string) int { return p.timeOf(b).Compare(p.timeOf(a)) })
+	return files
+}
+
+// timeOf returns the time of an undo file, or zero for any other file.
+func (p undoPlace) timeOf(file string) time.Time {
+	rest, ok := strings.CutPrefix(filepath.Base(file), p.name)
+	if !ok || !strings.HasSuffix(rest, ".db") {
+		return time.Time{}
+	}
+	at, err := time.Parse(undoTime, words.Prefix(rest, len(undoTime)))
+	if err != nil {
+		return time.Time{}
+	}
+	return at
+}
+
+// removeOld removes the undo files beyond maxUndoAge and maxUndoFiles.
+func (p undoPlace) removeOld() {
+	for i, file := range p.files() {
+		if i >= maxUndoFiles || time.Since(p.timeOf(file)) > maxUndoAge {
+			_ = os.Remove(file) // it may belong to another user
+		}
+	}
+}
+
+// undoPurge moves the registrations from a copy of an undo file to s.
+func (c *cli) undoPurge(ctx context.Context, s *sqlstore.Store, copied string) error {
+	return withFile(ctx, copied, undoPrefix, func(saved *sqlstore.Store) error {
+		n, err := saved.Move(ctx, s, sqlstore.Filter{})
+		c.printf("%s back in the database; all others are unchanged\n",
+			words.Plural(n, "registration is", "registrations are"))
+		return err
+	})
+}

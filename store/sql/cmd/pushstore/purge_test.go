@@ -1,0 +1,153 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/regtest"
+	"github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/store/sql/internal/pgtest"
+)
+
+// use makes the commands use a database, in a new current folder. It returns
+// the Store of a running server.
+func use(t *testing.T, database string) *sqlstore.Store {
+	t.Helper()
+	t.Chdir(t.TempDir())
+	t.Setenv("PUSH_DATABASE", database)
+	isolateCache(t)
+	return store(t, database)
+}
+
+// isolateCache keeps undo files out of the user's cache folder.
+func isolateCache(t *testing.T) {
+	t.Setenv("HOME", t.TempDir())
+	t.Setenv("XDG_CACHE_HOME", "")
+}
+
+// addDevice enables a device at push.example.net some time ago.
+func addDevice(t *testing.T, s *sqlstore.Store, account, node string, age time.Duration) {
+	t.Helper()
+	_, err := s.Enable(t.Context(), push.Registration{
+		Account: account,
+		Key:     push.Key{Service: "push.example.net", Node: node},
+		Enabled: time.Now().Add(-age),
+	}, 0)
+	require.NoError(t, err)
+}
+
+// undoFile returns the file that the output of a command names for undoing it.
+func undoFile(t *testing.T, out string) string {
+	t.Helper()
+	match := regexp.MustCompile("To undo this, restore (.*)").FindStringSubmatch(out)
+	require.NotNil(t, match, out)
+	return match[1]
+}
+
+func TestUndoPurge(t *testing.T) {
+	t.Run("sqlite", func(t *testing.T) { testUndoPurge(t, "push.db") })
+	t.Run("postgres", func(t *testing.T) { testUndoPurge(t, pgtest.New(t, false).URL) })
+}
+
+func testUndoPurge(t *testing.T, database string) {
+	s := use(t, database)
+	want := regtest.Filled(juliet)
+	_, err := s.Enable(t.Context(), want, 0)
+	require.NoError(t, err)
+	addDevice(t, s, "romeo@example.com", "n1", 48*time.Hour)
+	addDevice(t, s, "tybalt@example.com", "n1", time.Hour)
+	must(t, "key", "k1")
+	must(t, "-key", "k1=k1", "-current", "k1", "reseal") // neither purge nor restore gets the key
+
+	const selection = "not used for 6 minutes: 3 of 3 devices\n"
+	assert.Contains(t, must(t, "purge", "-older", "6m", "-dry-run"), selection)
+	out := must(t, "purge", "-older", "6m")
+	assert.Regexp(t, "^3 registrations deleted\n"+selection, out)
+	assert.Empty(t, must(t, "list"))
+
+	// The undo keeps what has happened since the purge.
+	addDevice(t, s, "romeo@example.com", "n1", 0)
+	addDevice(t, s, "romeo@example.com", "n2", 0)
+	romeo := must(t, "list")
+	must(t, "purge", "-account", "tybalt@example.com")
+	assert.Contains(t, must(t, "restore", undoFile(t, out)), "2 registrations are back")
+	assert.Equal(t, romeo, must(t, "list", "-service", "push.example.net"))
+
+	must(t, "-key", "k1=k1", "reseal")
+	got, err := s.List(t.Context(), juliet)
+	require.NoError(t, err)
+	require.Len(t, got, 1)
+	assert.True(t, regtest.Same(got[0], want), "restored %+v\nwant %+v", got[0], want)
+}
+
+func TestPurgeSparesImported(t *testing.T) {
+	s := use(t, "push.db")
+	addDevice(t, s, juliet, "unused", 400*24*time.Hour)
+	const file = "account,service,node,enabled\n" + juliet + ",push.example.net,imported,2020-01-01"
+	must(t, "import", "-write", write(t, "push.csv", file))
+	must(t, "backup", "saved.db")
+	must(t, "restore", "saved.db")
+	assert.Contains(t, must(t, "purge", "-older", "8760h"), "365 days: 1 of 2 devices")
+	assert.Contains(t, must(t, "list"), "imported")
+	// The import gets old too.
+	assert.Contains(t, must(t, "purge", "-older", "1ns"), "1 registration deleted")
+}
+
+func TestEraseLeavesNoCopy(t *testing.T) {
+	s := use(t, "push.db")
+	addDevice(t, s, juliet, "old", time.Hour)
+	addDevice(t, s, juliet, "new", 0)
+	require.NoError(t, s.Keep(t.Context(), juliet, []byte("pending")))
+	must(t, "purge", "-older", "30m")
+	assert.NotContains(t, must(t, "purge", "-account", juliet), "undo")
+	files, _ := filepath.Glob("*")
+	require.Len(t, files, 4, "the database with its log and index, and an undo file")
+	for _, file := range files {
+		data, err := os.ReadFile(file)
+		require.NoError(t, err)
+		assert.False(t, strings.Contains(string(data), juliet), file)
+	}
+}
+
+func TestUndoFilesAreLimited(t *testing.T) {
+	s := use(t, "push.db")
+	leave := func(age time.Duration) string {
+		at := time.Now().Add(-age).UTC().Format(undoTime)
+		return write(t, fmt.Sprintf("push.db.push_purged-%s-1.db", at), "")
+	}
+	want := []string{write(t, "push.db.push_purged-keep.db", "")}
+	leave(maxUndoAge + time.Hour)
+	must(t, "purge", "-disabled") // selects nothing
+	files, _ := filepath.Glob("*purged*")
+	assert.Equal(t, want, files)
+
+	for i := range maxUndoFiles {
+		want = append(want, leave(time.Duration(i+1)*time.Hour))
+	}
+	addDevice(t, s, juliet, "n1", 0)
+	want[len(want)-1] = undoFile(t, must(t, "purge", "-service", "push.example.net"))
+	files, _ = filepath.Glob("*purged*")
+	assert.ElementsMatch(t, want, files)
+}
+
+// TestPurgeWithoutUndoFile uses a database whose name is so long that no undo
+// file can be created.
+func TestPurgeWithoutUndoFile(t *testing.T) {
+	s := use(t, strings.Repeat("x", 240))
+	addDevice(t, s, juliet, "n1", time.Hour)
+	addDevice(t, s, juliet, "n2", 200*24*time.Hour)
+	_, err := command(t, "purge", "-older", "6m")
+	assert.ErrorContains(t, err, "undo file")
+	out := must(t, "purge", "-older", "180d")
+	assert.Contains(t, out, "1 registration deleted")
+	assert.Contains(t, out, "without a copy")
+}
