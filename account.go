@@ -370,9 +370,6 @@ func (a *Account) idleAt() (time.Time, bool) {
 	var at time.Time
 	if a.lastRemembered != 0 {
 		at = a.lastRemembered.time().Add(a.policy.RememberFor)
-		if a.hasPendingRequest() {
-			at = at.Add(a.policy.MaxResume)
-		}
 	}
 	for _, r := range a.regs {
 		p := &r.pace
@@ -608,7 +605,9 @@ func (a *Account) flush(now time.Time, o flushOptions) {
 			r.pace.sendAt = toInstant(now)
 			r.pace.endBackoff()
 		}
-		r.pace.ignoreQuiet = o.quiet && len(r.pace.waiting) > 0
+		if o.quiet && len(r.pace.waiting) > 0 {
+			r.pace.ignoreQuiet = true
+		}
 		if r.hasMissing() {
 			for i := range r.missing.stanzas {
 				r.missing.stanzas[i].archivedAt = toInstant(now.Add(-overdueAfter))
@@ -655,9 +654,8 @@ func (a *Account) Prune(now time.Time) bool {
 	a.ensurePolicy()
 	age := a.policy.RememberFor
 	// For some time after the end of a session, the host may raise other events
-	// for its unacknowledged stanzas. A contact's server may repeat a request
-	// at each login of the contact (Prosody).
-	if len(a.sessions) > 0 || a.sessionJustEnded(now) || a.hasPendingRequest() {
+	// for its unacknowledged stanzas.
+	if len(a.sessions) > 0 || a.sessionJustEnded(now) {
 		age += a.policy.MaxResume
 	}
 	for _, r := range a.regs {
@@ -771,7 +769,7 @@ type fingerprint struct {
 func (a *Account) fingerprint(st *Stanza, hash uint64) fingerprint {
 	f := fingerprint{
 		message: a.shortHash(st.MessageID),
-		from:    a.shortHash(addr.Bare(st.From)),
+		from:    a.shortHash(st.sender()),
 		content: st.Content,
 	}
 	if hash != 0 {
@@ -890,8 +888,8 @@ func (j *judgement) endsWait() bool {
 
 // fingerprint returns the fingerprint of the current stanza st.
 func (q *inquiry) fingerprint(st *Stanza) fingerprint {
-	if st.Content == ContentSubscription {
-		return q.a.fingerprint(st, q.a.hash(st.ID))
+	if st.ID == "" {
+		return q.a.fingerprint(st, 0)
 	}
 	return q.a.fingerprint(st, q.identity(st))
 }
@@ -992,34 +990,9 @@ func (a *Account) dropReadMissing(chat, upTo string) (removed bool) {
 	return removed
 }
 
-// hasID reports whether id is one of the IDs by which markers and
-// retractions can refer to s.
+// hasID reports whether id is one of the IDs by which markers can refer to s.
 func (s *missingStanza) hasID(id string) bool {
 	return s.ID == id || s.MessageID == id || s.Details != nil && s.Details.RoomID == id
-}
-
-// dropRetractedMissing is called when st retracts another stanza. It removes
-// the retracted stanza from the missingEvents of all registrations. It does
-// nothing if the sender of st may not retract that stanza.
-func (a *Account) dropRetractedMissing(st *Stanza) {
-	if !st.hasTarget() {
-		return
-	}
-	chat := st.conversation(a.jid())
-	// A room can retract any message. Others can only retract their own.
-	fromRoom := st.Type == MessageGroupchat && addr.Resource(st.From) == ""
-	isModeration := fromRoom && st.Content == ContentModeration
-	isRetracted := func(s missingStanza) bool {
-		if s.conversation(a.jid()) != chat || !s.hasID(st.Details.Target) {
-			return false
-		}
-		return isModeration || a.senderHash(&s.Stanza) == a.senderHash(st)
-	}
-	for _, r := range a.regs {
-		if r.hasMissing() {
-			r.missing.stanzas = slices.DeleteFunc(r.missing.stanzas, isRetracted)
-		}
-	}
 }
 
 // Overdue returns an event that the host should have raised by now, or nil.

@@ -150,7 +150,7 @@ func (a *Account) anyCallEntry(st *Stanza, match func(recentStanza) bool) bool {
 	if c == nil {
 		return false
 	}
-	chat := a.shortHash(addr.Bare(st.From))
+	chat := a.shortHash(st.sender())
 	matches := func(id string) bool {
 		h := a.shortHash(id)
 		return h != 0 && slices.ContainsFunc(a.recent, func(n recentStanza) bool {
@@ -167,9 +167,8 @@ func (n *recentStanza) isCall() bool {
 
 // endedCallEntries iterates over the entries of the call that st ends.
 //
-// If another person ends the call, only calls that this person has started are
-// considered. If the user ends or accepts the call, anybody can have started
-// it.
+// Two callers can use the same ID. So only the calls of the person who sends or
+// receives st are considered, unless the user sends it to a room or to herself.
 func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 	return func(yield func(*recentStanza) bool) {
 		// If client state indication holds the stanza back (st.Held), the host
@@ -182,11 +181,16 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 		if !byUser && (action == CallAccept || action == CallProceed) {
 			return // the user has started the call, and the other person accepts it
 		}
-		chat := a.shortHash(addr.Bare(st.From))
+		callers := [2]uint32{a.shortHash(st.sender())}
+		if byUser { // only an occupant of a room is known by the full JID
+			callers = [2]uint32{a.shortHash(addr.Bare(st.To)), a.shortHash(st.To)}
+		}
+		anybody := byUser && (st.Type == MessageGroupchat || !st.isForOtherThan(a.jid()))
 		id := a.shortHash(st.Details.Call.ID)
 		for i := range a.recent {
 			n := &a.recent[i]
-			if !n.isCall() || !byUser && n.chat != chat || !a.entryHasID(i, id) {
+			isOfCaller := anybody || slices.Contains(callers[:], n.chat)
+			if !n.isCall() || !isOfCaller || !a.entryHasID(i, id) {
 				continue
 			}
 			if !yield(n) {

@@ -78,22 +78,7 @@ func (a *Account) appendHashes(hashes []uint64, ids []string) []uint64 {
 			hashes = append(hashes, a.hash(id))
 		}
 	}
-	hashes = a.appendRequests(hashes, ids)
 	slices.Sort(hashes)
-	return hashes
-}
-
-// appendRequests appends the hashes of the subscription requests with the given
-// IDs. It is needed because a registration remembers a subscription request by
-// its sender, and not by its ID.
-func (a *Account) appendRequests(hashes []uint64, ids []string) []uint64 {
-	for i := range a.recent {
-		n := &a.recent[i]
-		isItsID := func(id string) bool { return id != "" && a.shortHash(id) == n.message }
-		if n.sender == subscriptionRequest && slices.ContainsFunc(ids, isItsID) {
-			hashes = append(hashes, n.hash)
-		}
-	}
 	return hashes
 }
 
@@ -683,13 +668,18 @@ func (a *Account) scheduleCountUpdate(r *registration, now time.Time) {
 // has retracted (XEP-0424) or that a moderator has removed from a room
 // (XEP-0425).
 func (a *Account) handleRetraction(st *Stanza, now time.Time, e *Effects) {
-	a.dropRetractedMissing(st)
-	if !a.remembersStanzas() || !st.hasTarget() {
+	if !st.hasTarget() {
 		return
 	}
 	t := a.target(st)
+	isRetracted := func(s missingStanza) bool {
+		return t.matchesValue(a.recentEntry(&s.Stanza, a.hash(s.ID), s.MessageID))
+	}
 	for _, r := range a.regs {
 		r.retractDeliveries(&t)
+		if r.hasMissing() {
+			r.missing.stanzas = slices.DeleteFunc(r.missing.stanzas, isRetracted)
+		}
 	}
 	hashes := a.recentMatches(&t)
 	if len(hashes) == 0 {

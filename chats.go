@@ -58,7 +58,7 @@ type recentStanza struct {
 	chat uint32
 	// message is the hash of the sender and the message's id attribute. For a
 	// call, it is the hash of the call's ID. For a subscription request, it is
-	// the hash of the stanza's ID. It is flagged if the ID is the message's
+	// the hash of the sender. It is flagged if the ID is the message's
 	// origin-id, which is usually its id attribute too.
 	message uint32
 	// roomID is the hash of the ID that the room gave the message, or zero.
@@ -73,13 +73,13 @@ func (n *recentStanza) hasName(hash uint32) bool { return unflagged(n.message) =
 
 // These values of recentStanza.sender stand for stanzas whose sender does not
 // matter. They are even, so that they never equal a hash, which is always odd.
+// Snapshots can also contain the value 12, which matches nothing.
 const (
 	callRings           = 2  // a call that has rung
 	callOver            = 4  // a call that has ended
 	skippedStanza       = 6  // a message that caused no notification because of a setting
 	subscriptionRequest = 8  // a subscription request
 	callTaken           = 10 // a call that the user has accepted or refused
-	invitation          = 12 // an invitation; the field message is the hash of the room
 )
 
 // maxSkipped limits the number of entries with the value skippedStanza for each
@@ -117,15 +117,14 @@ func (a *Account) pairHash(x uint64, id string) uint32 {
 // it identifies the occupant. Otherwise it is the hash of the sender's bare
 // JID.
 func (a *Account) senderHash(st *Stanza) uint64 {
-	switch {
-	case st.isPrivate():
-		return a.hash(st.From)
-	case st.Type != MessageGroupchat:
-		return a.hash(addr.Bare(st.From))
-	case st.Details != nil && st.Details.OccupantID != "":
-		return a.hash(st.Details.OccupantID)
+	// Where the room does not set the occupant-id, an occupant can choose one.
+	// It must not pass for the address of another occupant.
+	if d := st.Details; d != nil && st.Type == MessageGroupchat {
+		if d.OccupantID != "" && addr.Bare(d.OccupantID) != addr.Bare(st.From) {
+			return a.hash(d.OccupantID)
+		}
 	}
-	return a.hash(st.From)
+	return a.hash(st.sender())
 }
 
 // notifiedOfTarget reports whether r was notified of the message that st
@@ -142,30 +141,27 @@ func (a *Account) notifiedOfTarget(st *Stanza, r *registration) bool {
 	})
 }
 
-// These constants limit the time between a stanza and a copy of it.
+// These constants limit the time between a stanza and a copy of it. After that
+// time, the sender may have used the ID again.
 const (
-	// privateCopyTime applies to a room's private message. After that time, the
-	// sender may have used the ID again.
-	privateCopyTime = 10 * time.Second
-	// invitationCopyTime applies to invitations. A later one is news again,
-	// because the user may have declined the first or left the room.
-	invitationCopyTime = 10 * time.Minute
+	// routedCopyTime applies to copies that a server or a room makes.
+	routedCopyTime = 10 * time.Second
+	// resentCopyTime applies to a message that its sender sends again.
+	resentCopyTime = 10 * time.Minute
 	// ringTime is how long a notification counts as just sent.
 	ringTime = time.Minute
 )
 
 // coveringCopy returns the entry in r.notified of a stanza that makes a
 // notification of st needless, or nil. Each copy of a stanza has its own ID in
-// the archive. There are three kinds of copies:
+// the archive. There are two kinds of copies:
 //
 //   - A sender that gets no receipt may send a message again (Monal issue 352).
 //     Only the origin-id proves that, because clients reuse the id attribute.
 //   - A room sends a private message to each of the user's clients in the room
 //     (XEP-0045 §7.5). These copies come at once.
-//   - A room and a friend can both invite the user, and the room can announce
-//     the membership too (Zom-iOS-XMPP issue 536).
 func (a *Account) coveringCopy(st *Stanza, r *registration, now time.Time) *seen.Stanza {
-	if st.Class != ClassImportant {
+	if st.Class != ClassImportant || st.Content == ContentInvitation {
 		return nil
 	}
 	var resent, private recentStanza
@@ -175,8 +171,7 @@ func (a *Account) coveringCopy(st *Stanza, r *registration, now time.Time) *seen
 	if st.MessageID != "" && st.isPrivate() {
 		private = a.recentEntry(st, 0, st.MessageID)
 	}
-	room := a.shortHash(st.invitedRoom())
-	if resent.message == 0 && private.message == 0 && room == 0 {
+	if resent.message == 0 && private.message == 0 {
 		return nil
 	}
 	for _, n := range slices.Backward(a.recent) {
@@ -185,11 +180,9 @@ func (a *Account) coveringCopy(st *Stanza, r *registration, now time.Time) *seen
 		case n.sender == skippedStanza:
 			continue
 		case chat == resent.chat && n.message == flagged(resent.message):
-			limit = maxDuration
+			limit = resentCopyTime
 		case chat == private.chat && n.hasName(private.message):
-			limit = privateCopyTime
-		case n.sender == invitation && n.message == room:
-			limit = invitationCopyTime
+			limit = routedCopyTime
 		default:
 			continue
 		}
@@ -225,32 +218,38 @@ func age(s *seen.Stanza, now time.Time) time.Duration {
 	return now.Truncate(time.Second).Sub(fromSeconds(s.At))
 }
 
-// invitedRoom returns the room that st invites the user to, or "". An
-// invitation to a call in a room does not count, because each call is news.
-func (st *Stanza) invitedRoom() string {
-	if st.Content != ContentInvitation || st.call() != nil {
-		return ""
+// loginTime is how long after a login the host may take to report the stanzas
+// of that login as unacknowledged.
+const loginTime = time.Minute
+
+// recallRequest is like recall, for a subscription request with a new ID. The
+// account does not learn whether an earlier request was answered or withdrawn.
+// So a request repeats one of the same sender in only two cases: the server
+// delivers it at a login (RFC 6121 §3.1.3), or both stores and delivers it.
+func (q *inquiry) recallRequest(st *Stanza) earlierNotification {
+	atLogin := false
+	limit := routedCopyTime
+	if q.event == onAckDelayed || q.event == onHibernationStart {
+		atLogin = q.f.Now.Sub(fromSeconds(q.session.loginAt)) <= loginTime
+		limit = ringTime
 	}
-	if st.Details != nil && st.Details.Room != "" {
-		return addr.Bare(addr.Spelled(st.Details.Room))
+	sender := q.a.shortHash(st.sender())
+	for _, n := range q.a.recent {
+		if !n.isRequest() || n.message != sender {
+			continue
+		}
+		first := q.r.findNotified(n.hash)
+		if first == nil {
+			continue
+		}
+		if atLogin || first.Hash&connectedSince == 0 && age(first, q.f.Now) <= limit {
+			return earlierNotification{exists: true, ofCopy: true, noRepeat: atLogin}
+		}
 	}
-	return addr.Bare(st.From)
+	return earlierNotification{}
 }
 
-// hasPendingRequest reports whether a device was notified of a subscription
-// request that the user cannot have answered, because no session has ended
-// since. The result means nothing while the account has a session.
-func (a *Account) hasPendingRequest() bool {
-	return slices.ContainsFunc(a.recent, func(n recentStanza) bool {
-		if n.sender != subscriptionRequest {
-			return false
-		}
-		return slices.ContainsFunc(a.regs, func(r *registration) bool {
-			s := r.notified.Find(n.hash)
-			return s != nil && fromSeconds(s.At).After(a.lastSessionEnd.time())
-		})
-	})
-}
+func (n recentStanza) isRequest() bool { return n.sender == subscriptionRequest }
 
 // noteRecent remembers a stanza that causes a notification. The argument h is
 // the hash of the stanza's ID, and is not zero.
@@ -268,11 +267,9 @@ func (a *Account) noteRecent(st *Stanza, h uint64) {
 		}
 	}
 	if st.Content == ContentSubscription {
-		a.addRecent(recentStanza{hash: h, message: a.shortHash(st.ID), sender: subscriptionRequest})
+		from := a.shortHash(st.sender())
+		a.addRecent(recentStanza{hash: h, message: from, sender: subscriptionRequest})
 		return
-	}
-	if room := st.invitedRoom(); room != "" {
-		a.addRecent(recentStanza{hash: h, message: a.shortHash(room), sender: invitation})
 	}
 	hasOrigin := st.Class == ClassImportant && st.OriginID != ""
 	if hasOrigin {
@@ -342,6 +339,7 @@ func (a *Account) recentEntry(st *Stanza, h uint64, name string) recentStanza {
 	if st.Class == ClassUrgent {
 		n.sender = callRings
 		if st.call() != nil {
+			n.chat = a.shortHash(st.sender())
 			n.message = a.shortHash(name)
 		}
 		return n
@@ -628,7 +626,7 @@ func (a *Account) noteOwn(st *Stanza, i int, f *Facts) {
 	if d == nil || d.RoomID == "" || st.Class < ClassImportant || !a.reactionsAlert() {
 		return
 	}
-	if a.isFromOwnNick(st, i, f) || addr.Bare(addr.Spelled(d.Sender)) == a.jid() {
+	if a.isFromOwnNick(st, i, f) || st.namesAsAuthor(a.jid()) {
 		a.noteWritten(a.pairHash(a.hash(st.chat(a.jid())), d.RoomID), f.Now)
 	}
 }

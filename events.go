@@ -206,7 +206,7 @@ type Acknowledged struct {
 
 // SessionActive is raised when the user is active in a session. This is the
 // case if the user sends a message, or if the client reports the client state
-// active (XEP-0352) or the chat state active (XEP-0085). The host can raise
+// active (XEP-0352) or the chat state composing (XEP-0085). The host can raise
 // SessionActive for every such action. If SessionOpen contained the session's
 // JID, ArchiveAdded also shows that the user has sent a message. No
 // SessionActive is then necessary for that message.
@@ -225,10 +225,9 @@ type SessionPresence struct {
 	// clients ask for notifications while the user is away
 	// (tigase:push:away:0).
 	Away bool
-	// DoNotDisturb reports whether <show/> is dnd. All notifications of the
-	// account wait while a connected session is in this state. While a
-	// hibernated session is in this state, only the notifications of its own
-	// device wait. Calls do not wait. Policy.IgnoreDoNotDisturb turns this off.
+	// DoNotDisturb reports whether <show/> is dnd. The notifications of the
+	// session's own device then wait, except for calls. The settings
+	// Policy.DoNotDisturbAllDevices and Policy.IgnoreDoNotDisturb change this.
 	// For a client that asks for notifications while the user is away, dnd
 	// counts as away, and nothing waits.
 	DoNotDisturb bool

@@ -357,17 +357,14 @@ func (n *Notification) payload() (p tigasePayload, call bool) {
 }
 
 // shownStanza returns the stanza that the payload describes, or nil. It is the
-// newest call, or else the newest stanza.
-func (n *Notification) shownStanza() *Stanza {
-	if len(n.Carried) == 0 {
-		return nil
-	}
-	for i := len(n.Carried) - 1; i >= 0; i-- {
-		if st := &n.Carried[i].Stanza; st.Class == ClassUrgent {
-			return st
+// newest one of the highest class.
+func (n *Notification) shownStanza() (shown *Stanza) {
+	for i := range n.Carried {
+		if st := &n.Carried[i].Stanza; shown == nil || st.Class >= shown.Class {
+			shown = st
 		}
 	}
-	return &n.Carried[len(n.Carried)-1].Stanza
+	return shown
 }
 
 // setCall makes the payload announce the call c, which can be nil.

@@ -45,7 +45,11 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 	switch e := upToDate(ev).(type) {
 	case SessionOpen:
 		a.open(e, f.Now, d)
-		a.session(e.Session.ID).stopWaiting()
+		s := a.session(e.Session.ID)
+		s.stopWaiting()
+		if slices.ContainsFunc(a.recent, recentStanza.isRequest) {
+			s.loginAt = toSeconds(f.Now)
+		}
 	case SessionRestored:
 		a.restore(e, f.Now, d)
 	case SessionClose:
@@ -261,8 +265,7 @@ func (a *Account) preview(ev Event, f *Facts, byChat bool, visit visitor) {
 func (a *Account) Asks(ev Event, f Facts) []ChatQuestion {
 	var list []ChatQuestion
 	a.preview(ev, &f, false, func(r *registration, st Stanza, n ruling) {
-		// A copy can be from another chat, whose filters come before R11.
-		if n.rule != RuleCallEnd && n.reason.mayDependOnChat(&st) || n.before.ofCopy {
+		if n.rule != RuleCallEnd && n.reason.mayDependOnChat(&st) {
 			list = a.appendQuestion(list, r, &st, f.Now)
 		}
 	})

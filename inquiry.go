@@ -270,9 +270,8 @@ func (q *inquiry) identity(st *Stanza) uint64 {
 		return q.hash
 	}
 	id := st.ID
-	// The server repeats a subscription request until the user answers (RFC
-	// 6121 §3.1.3), so all requests of one sender count as one stanza.
-	if st.Content == ContentSubscription {
+	// Many hosts have no ID for a presence, but recallRequest needs an entry.
+	if id == "" && st.Content == ContentSubscription {
 		id = "subscribe " + addr.Bare(st.From)
 	}
 	q.hash = q.a.hash(id)
@@ -341,6 +340,9 @@ func (q *inquiry) recall(st *Stanza) earlierNotification {
 		return earlierNotification{}
 	}
 	entry := q.r.findNotified(hash)
+	if st.Content == ContentSubscription && (entry == nil || st.ID == "") {
+		return q.recallRequest(st)
+	}
 	if entry == nil {
 		if first := q.a.coveringCopy(st, q.r, q.f.Now); first != nil {
 			has := first.Hash&noRepeat != 0
@@ -365,10 +367,9 @@ func (q *inquiry) recall(st *Stanza) earlierNotification {
 // receiver r is the reason that the rules gave without these facts.
 //
 // The facts can prevent a notification. They can also show that the user has
-// sent a plain stanza to a room, such as a marker, which marks the room as
-// read.
+// sent a stanza to a room, such as a marker, which marks the room as read.
 func (r Reason) mayDependOnChat(st *Stanza) bool {
-	return r.Notifies() || r.isPlain() && st.isRoomMarker()
+	return r.Notifies() || (r.isPlain() || r == ReasonReflection) && st.isRoomMarker()
 }
 
 // isRoomMarker reports whether the stanza marks a room as read if the user has
@@ -425,9 +426,6 @@ func (q *inquiry) collectChat(st *Stanza, answers *Answers) {
 		c.hasInfo = !c.hookFailed
 		c.self.Info = info
 		c.self.OccupantID = info.OccupantID
-		if len(a.sessions) > 1 && a.isOnline() {
-			c.defaultNick, _, _ = strings.Cut(q.account, "@")
-		}
 		c.sentByUser = c.isFromUser(st)
 	}
 	if st.Type == MessageGroupchat {
@@ -462,11 +460,6 @@ func (a *Account) chatInfo(facts *chatFacts, st *Stanza, i int, f *Facts) *ChatI
 		}
 	}
 	return a.knownInfo(facts.jid, f.Now)
-}
-
-// isOnline reports whether any session is connected.
-func (a *Account) isOnline() bool {
-	return slices.ContainsFunc(a.sessions, func(s *session) bool { return !s.hibernated() })
 }
 
 // The rest of this file defines the input and the output of the rules.
@@ -660,10 +653,6 @@ type chatFacts struct {
 	// self is the user's identity in the chat.
 	self Self
 
-	// defaultNick is the name of the account if it has several sessions, and
-	// one is connected. Otherwise it is empty.
-	defaultNick string
-
 	// collected is set when the other fields have been filled in.
 	collected bool
 	// hasInfo is set if the host has provided info.
@@ -694,22 +683,15 @@ type chatFacts struct {
 
 // isFromUser reports whether the user has sent a message to a room. It returns
 // false if the user's identity in the room is unknown.
-//
-// If the host knows only one nickname, another client of the user may have the
-// nickname that clients choose by default: the name of the account.
 func (c *chatFacts) isFromUser(st *Stanza) bool {
+	room, nick, _ := strings.Cut(st.From, "/")
+	if room != c.jid {
+		return false
+	}
 	if id := c.info.OccupantID; id != "" && st.Details != nil && st.Details.OccupantID != "" {
 		return st.Details.OccupantID == id
 	}
-	room, nick, _ := strings.Cut(st.From, "/")
-	if room != c.jid || nick == "" {
-		return false
-	}
-	if c.info.hasNick(nick) {
-		return true
-	}
-	knowsOnlyOne := c.info.Nick != "" && len(c.info.Nicks) == 0
-	return knowsOnlyOne && nick == c.defaultNick
+	return nick != "" && c.info.hasNick(nick)
 }
 
 // isStranger reports whether the sender is known to be a stranger to the user.

@@ -220,7 +220,7 @@ func (j *judgement) skip(st *Stanza, n *ruling, d *Decision) {
 // rememberSkipped remembers what later events need to know about a stanza that
 // does not notify the device.
 func (j *judgement) rememberSkipped(st *Stanza, n *ruling, e *Effects) {
-	isOwn := n.reason == ReasonReflection && !st.isReflectedByMIX(j.account)
+	isOwn := n.reason == ReasonReflection && n.usedChat && j.chat.sentByUser
 	isUnacknowledged := j.event == onAckDelayed || j.event == onHibernationStart
 	switch {
 	// The user can later read the chat up to this stanza, and so withdraw the

@@ -192,7 +192,8 @@ func (a *Account) quietUntil(r *registration) instant {
 	}
 	until := r.pace.notBefore
 	for _, s := range a.sessions {
-		if s.dnd && (s.bound == r || !s.hibernated()) && a.heedsDoNotDisturb(r) {
+		applies := s.bound == r || a.policy.DoNotDisturbAllDevices && !s.hibernated()
+		if s.dnd && applies && a.heedsDoNotDisturb(r) {
 			return never
 		}
 		if s.hibernated() || s.lastActive == 0 || r.pace.grace == 0 {

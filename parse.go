@@ -268,7 +268,7 @@ func detailsOf(m *message.Message, content Content) *Details {
 	}
 	invitesRoomToCall := content == ContentInvitation && m.Call.Own != ""
 	isCall := content == ContentCall || content == ContentCallEnd || invitesRoomToCall
-	private := m.RoomUser && !m.Invitation && !isCall && m.Type != "groupchat"
+	private := m.RoomUser && m.Type != "groupchat"
 	if !m.HasDetails() && !isCall && !private {
 		return nil
 	}
@@ -399,8 +399,8 @@ var errNotDisplayed = fmt.Errorf("%w: the stanza does not show that a chat was r
 //   - a message with a displayed marker (XEP-0333), whether it is archived or
 //     not
 //   - an IQ that publishes how far the user has read a chat (XEP-0490)
-//   - a message with the chat state active or composing (XEP-0085), which shows
-//     that the user has seen the whole chat.
+//   - a message with the chat state composing (XEP-0085), which shows that the
+//     user has seen the whole chat.
 //
 // For any other stanza, the error wraps ErrNotPush. If the stanza is malformed,
 // the error wraps ErrStanza.
@@ -455,7 +455,7 @@ func (d *Displayed) readMessage(r *stanzaxml.Reader) {
 		switch {
 		case r.Is(nsMarkers, "displayed"), r.Is(nsMarkers, "acknowledged"):
 			d.UpTo = message.Kept(r.SharedAttr("id"))
-		case r.Is(nsChatStates, "active"), r.Is(nsChatStates, "composing"):
+		case r.Is(nsChatStates, "composing"):
 			open = true
 		case r.Is("urn:xmpp:receipts", "received"):
 			receipt = true // the client has sent it by itself, with any chat state

@@ -254,7 +254,7 @@ func (b *batch) markMissed(match func(pendingStanza) bool) bool {
 		s.hash = s.hash&^classBits | uint64(ClassImportant)
 		n++
 		for j := range b.carried {
-			if c := &b.carried[j]; c.isCall() && c.hash == s.idHash() {
+			if c := &b.carried[j]; c.Stanza.Class == ClassUrgent && c.hash == s.idHash() {
 				c.Stanza.markMissed()
 			}
 		}
@@ -419,25 +419,33 @@ type carriedStanza struct {
 	hash uint64  // hash of the stanza's ID, or zero
 }
 
-// isCall reports whether the stanza announces a call that can still ring.
-func (c carriedStanza) isCall() bool { return c.Stanza.Class == ClassUrgent }
+// origin identifies the stanzas of one sender and class.
+type origin struct {
+	sender string
+	class  Class
+}
 
-// trimCarried removes the oldest stanzas from list, so that at most maxCarried
-// are left. It removes calls last, because a device only rings for a call that
-// the notification includes.
-func trimCarried[T interface{ isCall() bool }](list []T) []T {
-	over := len(list) - maxCarried
-	if over <= 0 {
-		return list
+func (c carriedStanza) origin() origin { return origin{c.Stanza.sender(), c.Stanza.Class} }
+
+// trimCarried removes stanzas from list, so that at most maxCarried are left.
+func trimCarried[T interface{ origin() origin }](list []T) []T {
+	for len(list) > maxCarried {
+		i := leastNeeded(list)
+		list = slices.Delete(list, i, i+1)
 	}
-	list = slices.DeleteFunc(list, func(c T) bool {
-		if over == 0 || c.isCall() {
-			return false
+	return list
+}
+
+// leastNeeded returns the index of the oldest stanza whose origin has a later
+// one, so that no sender displaces another. Otherwise it chooses the oldest
+// stanza but spares calls, which only ring if the notification includes them.
+func leastNeeded[T interface{ origin() origin }](list []T) int {
+	for i, c := range list {
+		if slices.ContainsFunc(list[i+1:], func(o T) bool { return o.origin() == c.origin() }) {
+			return i
 		}
-		over--
-		return true
-	})
-	return newest(list, maxCarried)
+	}
+	return max(slices.IndexFunc(list, func(c T) bool { return c.origin().class < ClassUrgent }), 0)
 }
 
 // addContent adds the content of a stanza to b.carried, if the client has
@@ -456,14 +464,11 @@ func (b *batch) addContent(s *situation, st *Stanza, t *terms, hash uint64, now 
 		}
 	case w.Encryption == nil, t.class < ClassImportant && !s.endsCall:
 		return
-	case s.endsCall && len(b.carried) > 0:
-		return // Tigase's payload has room for one stanza, and a message is more useful
 	default:
-		// The payload shows the newest call. The newest other stanza is kept
-		// too, in case the call is dropped.
-		isCall := t.class == ClassUrgent
+		// Tigase's payload shows one stanza. The newest one of each origin is
+		// kept, because those of other origins may be withdrawn.
 		b.carried = slices.DeleteFunc(b.carried, func(o carriedStanza) bool {
-			return o.isCall() == isCall
+			return o.origin() == origin{st.sender(), t.class}
 		})
 	}
 	c.Stanza = st.content(t.class)

@@ -89,10 +89,13 @@ type Policy struct {
 	// The device can then remove its alert. At most one such notification is
 	// sent in 20 s. By default the count is only sent with other notifications.
 	TellRead bool
-	// IgnoreDoNotDisturb notifies devices even while a client has the presence
-	// dnd. By default, all notifications except calls wait until that presence
-	// ends; see SessionPresence.
+	// IgnoreDoNotDisturb notifies a device even while it has the presence dnd.
+	// By default, only calls do so, and its other notifications wait.
 	IgnoreDoNotDisturb bool
+	// DoNotDisturbAllDevices applies the presence dnd of a connected client to
+	// all of the user's devices. By default it applies only to the client's own
+	// device, because some apps set it whenever their device is muted.
+	DoNotDisturbAllDevices bool
 
 	// Devices and sessions.
 
@@ -198,6 +201,7 @@ type Policy struct {
 	// RetryDisabled is the time after which a disabled registration is tried
 	// again once, with the next notification (XEP-0357 §7.1). By default it is
 	// only tried after its device has logged in again.
+	// If that try gets no final answer, the next one can come earlier.
 	RetryDisabled time.Duration
 
 	// How the Engine treats a push service.
@@ -241,8 +245,7 @@ type Policy struct {
 	// account's last session has ended. Default 10 min. As long as a session
 	// exists, the registration remembers stanzas for RememberFor plus
 	// MaxResume, because the host may store a stanza offline when a hibernated
-	// session ends. The longer time also applies while a subscription request
-	// waits for a user who has no session.
+	// session ends.
 	RememberFor time.Duration
 	// AskAgain is how long the result of the hook Config.Chats is reused for
 	// the same chat. Default 10 min. With a negative value, the hook is called
@@ -662,6 +665,7 @@ func (p Policy) Settings() iter.Seq2[string, string] {
 
 // set changes one setting, and returns its name in the usual spelling.
 func (p *Policy) set(s setting.Pair) (string, error) {
+	s.Value = strings.TrimRight(s.Value, "\r\n") // the end of a line in a file
 	first, rest, _ := strings.Cut(s.Name, ".")
 	if rest != "" && setting.Same(first, "Services") {
 		return p.setInServices(rest, s)

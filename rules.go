@@ -182,9 +182,9 @@ func noNewsReason(s *situation, st *Stanza) Reason {
 	// events to each client that connects (XEP-0163 §5).
 	case s.event == onArchiveAdded && st.isPersonalEvent():
 		return ReasonPersonalEvent
-	// A MIX channel sends each message to all participants, including its
+	// MIX and MUC Light send each message to all participants, including its
 	// author. The function chatRules does the same for MUC rooms.
-	case st.isReflectedByMIX(s.account):
+	case st.namesAsAuthor(s.account):
 		return ReasonReflection
 	// If the user has created a room, some clients also invite the user's other
 	// devices (Conversations).
@@ -587,13 +587,9 @@ func worthWaking(s *situation, st *Stanza) bool {
 // or is pending. One that was dropped or rejected does not count, and neither
 // does the notification of another device.
 //
-// Stanzas are identified by their ID. All subscription requests of a contact
-// count as one stanza, and so do all stanzas that announce the same call.
-//
-// The same news can also come with different IDs: a message that is sent again,
-// a room's private message for several clients, or the invitations to one room.
-// Such a copy is silent only if this device has got the first one, the user has
-// read it, or the device has only just rung; see Account.coveringCopy.
+// Stanzas are identified by their ID, and all stanzas that announce the same
+// call count as one. Account.coveringCopy and inquiry.recallRequest recognise
+// the copies of a stanza that have other IDs.
 //
 // notifyOnce is called if decide would notify the device, and the device was
 // notified of the stanza before. It changes the ruling n of decide.
@@ -694,11 +690,15 @@ func (st *Stanza) isAnnouncement(account string) bool {
 // isSource reports whether the stanza adds the address to an earlier file.
 func (st *Stanza) isSource() bool { return st.Details != nil && st.Details.Source }
 
-// isReflectedByMIX reports whether the account has sent the message to a MIX
-// channel, and the channel sends it back.
-func (st *Stanza) isReflectedByMIX(account string) bool {
-	return st.Type == MessageGroupchat && st.Details != nil &&
-		addr.Bare(addr.Spelled(st.Details.Sender)) == account
+// namesAsAuthor reports whether a room's message says that the account has
+// written it. In MUC Light, the sender's resource is the author's bare JID. In
+// other rooms anybody can claim this, so it does not mark the room as read.
+func (st *Stanza) namesAsAuthor(account string) bool {
+	if st.Type != MessageGroupchat {
+		return false
+	}
+	return addr.Resource(st.From) == account ||
+		st.Details != nil && addr.Bare(addr.Spelled(st.Details.Sender)) == account
 }
 
 // mayBeFromStranger reports whether the sender of the stanza can be a stranger.

@@ -55,6 +55,9 @@ type session struct {
 	// claimed a registration. Of several sessions that claim the same
 	// registration, the newest has the highest value.
 	claimSeq uint32
+	// loginAt is when the session began, in Unix seconds. It is zero unless the
+	// account remembered a subscription request then; see recallRequest.
+	loginAt uint32
 	// state says whether the session is connected, and how long it is kept if
 	// it is not.
 	state sessionState

@@ -85,6 +85,7 @@ var sections = []section{
 	{71, codeCarriedPush2},
 	{73, codeParts},
 	{75, codeRejected},
+	{77, codeLogins},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have

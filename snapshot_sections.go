@@ -168,6 +168,15 @@ func codeNormalTimeouts(c *codec, a *Account) {
 	}
 }
 
+// codeLogins codes the field loginAt of each session.
+func codeLogins(c *codec, a *Account) {
+	for i, s := range a.sessions {
+		if c.entry(i, s.loginAt != 0) {
+			c.uint32(&s.loginAt)
+		}
+	}
+}
+
 // codeInRoom codes the field inRoom of each session.
 func codeInRoom(c *codec, a *Account) {
 	for i, s := range a.sessions {

@@ -69,8 +69,8 @@ type Stanza struct {
 	// it is longer than 256 bytes.
 	MessageID string
 	// OriginID is the origin-id of a message (XEP-0359), with the same limit as
-	// MessageID. If a sender sends a message again with the same OriginID, a
-	// device that has got the first copy is not notified again.
+	// MessageID. If a sender sends a message again with the same OriginID
+	// within ten minutes, a device that has got it is not notified again.
 	OriginID string
 	// Class says how important the stanza is to the user. See [Classify].
 	Class Class
@@ -97,7 +97,7 @@ type Stanza struct {
 	// a room's history (XEP-0203 delay by the room) or the result of an archive
 	// query (XEP-0313).
 	History bool
-	// Open reports whether the sender has the chat open (chat state active or
+	// Open reports whether the sender is typing in the chat (the chat state
 	// composing, XEP-0085). If the sender is the user, the chat counts as read.
 	Open bool
 	// Automatic reports whether a client may have sent the message by itself,
@@ -366,14 +366,28 @@ func (st *Stanza) chat(account string) string {
 // room. For such a message, it returns the full JID of the other occupant,
 // because clients publish a separate read marker for each occupant with whom
 // the user exchanges private messages (XEP-0490 §4.1).
+//
+// A mediated invitation belongs to its room, because anybody can claim to
+// forward the invitation of another person.
 func (st *Stanza) conversation(account string) string {
-	if !st.isPrivate() {
-		return st.chat(account)
-	}
-	if addr.Bare(st.From) == account {
+	isOwn := addr.Bare(st.From) == account
+	switch {
+	case st.isPrivate() && isOwn:
 		return st.To
+	case st.isPrivate():
+		return st.From
+	case !isOwn && st.From != "":
+		return addr.Bare(st.From)
 	}
-	return st.From
+	return st.chat(account)
+}
+
+// sender returns the sender's bare JID, or the full JID of a room's occupant.
+func (st *Stanza) sender() string {
+	if st.Type == MessageGroupchat || st.isPrivate() {
+		return st.From
+	}
+	return addr.Bare(st.From)
 }
 
 // prepared returns st with its addresses in prepared form. ParseStanza already
@@ -438,11 +452,7 @@ type ChatInfo struct {
 	Nick string `json:"nick,omitempty"`
 	// Nicks are further nicknames of the user in the room. Each of the user's
 	// clients can have its own nickname. The user is the author of messages
-	// from all of them, and is mentioned by all of them.
-	//
-	// Nicks can repeat Nick. A host that knows all nicknames should do that. If
-	// only Nick is set and another client is connected, a message under the
-	// name of the account counts as the user's too.
+	// from all of them, and is mentioned by all of them. Nicks can repeat Nick.
 	Nicks []string `json:"nicks,omitempty"`
 	// OccupantID is the user's occupant-id in the room (XEP-0421). The presence
 	// with status 110 contains it too.
@@ -616,7 +626,7 @@ func (st *Stanza) refers(account string) bool {
 // If the stanza is a marker (XEP-0333), the user has read the chat up to the
 // message with the ID upTo. Otherwise upTo is empty, and the user has read the
 // whole chat. This is the case after a message, a correction, a retraction, or
-// a chat state that shows that the chat is open. A stanza that a client may
+// a chat state that shows that the user types. A stanza that a client may
 // have sent by itself, such as a receipt, does not show that.
 //
 // Copies of sent messages have ContentSent, even if they are markers. Markers
@@ -739,9 +749,10 @@ type Self struct {
 //     group to which the user may belong, such as the moderators. It does not
 //     count if it has <noping/>. If it has <active/>, it counts only if
 //     u.Active is set.
-//   - by the user's nickname as a whole word of the text, unless u.NoText is
-//     set. Letter case does not matter. Mentions ignores quoted lines, links,
-//     addresses, and the text after the first 2048 bytes.
+//   - by the user's nickname in the text, unless u.NoText is set. In scripts
+//     with letter case, it must be a whole word in any case, or a capitalised
+//     name with a short ending. Mentions ignores quoted lines, links, addresses,
+//     and the text after the first 2048 bytes.
 //
 // If u is nil, Mentions returns false.
 func (st *Stanza) Mentions(u *Self) bool {

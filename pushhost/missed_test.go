@@ -88,7 +88,8 @@ func TestMissedMessageArrivesLate(t *testing.T) {
 	} {
 		for _, stored := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, " stored=", stored), func(t *testing.T) {
-				inWorld(t, push.Config{}, func(w *world) {
+				cfg := push.Config{Policy: push.Policy{DoNotDisturbAllDevices: true}}
+				inWorld(t, cfg, func(w *world) {
 					s, laptop := w.phone("phone"), w.login("laptop")
 					laptop.FromClient(el(`<presence><show>dnd</show></presence>`))
 					m := w.chat("1")

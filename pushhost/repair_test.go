@@ -666,6 +666,7 @@ func TestSessionsAreRepaired(t *testing.T) {
 		var err error
 		w.Host, _, err = pushhost.New(push.Config{
 			Host: "example.com", Publisher: &w.service,
+			Policy: push.Policy{DoNotDisturbAllDevices: true},
 		}, func(cfg push.Config) (engineFunc, error) {
 			w.engine, err = push.New(cfg)
 			return func(ctx context.Context, ev push.Event) error {

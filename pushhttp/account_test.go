@@ -180,7 +180,8 @@ func TestSessionResource(t *testing.T) {
 // not want to be disturbed does not count as waiting, and has no next try.
 func TestDoNotDisturb(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, Config{}, nil)
+		s := startWith(t, push.Config{Policy: push.Policy{DoNotDisturbAllDevices: true}})
+		defer s.stop()
 		laptop := push.SessionID{Account: juliet, ID: "laptop"}
 		s.raise(push.SessionOpen{Session: laptop, JID: juliet + "/laptop"},
 			push.SessionPresence{Session: laptop, DoNotDisturb: true})
@@ -659,6 +660,7 @@ func TestWhyNotificationWaits(t *testing.T) {
 		want  string
 	}{
 		"do not disturb": {
+			cfg:   push.Config{Policy: push.Policy{DoNotDisturbAllDevices: true}},
 			event: push.SessionPresence{Session: laptop, DoNotDisturb: true},
 			want: "phone: notifications are delayed. The connection laptop has the status " +
 				"“do not disturb”, so this server holds back all notifications except calls. " +

@@ -233,7 +233,8 @@ func (a *accountInfo) whyDelayed(r *push.RegistrationStatus) (why sentence, next
 	// session causes a delay.
 	wantsAway := r.Wishes != nil && r.Wishes.Away
 	for _, s := range a.status.Sessions {
-		counts := !s.Hibernated || s.IsBound && s.Bound == r.Key
+		isOwn := s.IsBound && s.Bound == r.Key
+		counts := isOwn || a.policy().DoNotDisturbAllDevices && !s.Hibernated
 		if s.DoNotDisturb && counts && !wantsAway && !a.policy().IgnoreDoNotDisturb {
 			v := a.session(s)
 			why.add("The connection %v has the status “do not disturb”, so this server holds "+

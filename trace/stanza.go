@@ -154,7 +154,7 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 		x.empty("attention", "xmlns", nsAttention)
 	}
 	if st.Open {
-		x.empty("active", "xmlns", "http://jabber.org/protocol/chatstates")
+		x.empty("composing", "xmlns", "http://jabber.org/protocol/chatstates")
 	}
 	if d.Source {
 		x.empty("attach-to", "xmlns", "urn:xmpp:message-attaching:1", "id", target)

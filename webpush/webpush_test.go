@@ -580,8 +580,8 @@ func TestAcceptedPartsAreNotRepeated(t *testing.T) {
 	})
 	p, err := webpush.New(v.config(t))
 	require.NoError(t, err)
-	e := asleep(t, p, push.Policy{RetryMin: time.Millisecond, MinInterval: -1},
-		enable2("https://"+vendorName+"/p/1", "important", whole(d)))
+	policy := push.Policy{RetryMin: time.Millisecond, MinInterval: -1, DoNotDisturbAllDevices: true}
+	e := asleep(t, p, policy, enable2("https://"+vendorName+"/p/1", "important", whole(d)))
 	// The messages wait together until the laptop's session ends.
 	laptop := push.SessionID{Account: phone.Account, ID: "laptop"}
 	handle := func(ev push.Event) {

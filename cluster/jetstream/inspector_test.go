@@ -47,6 +47,7 @@ func TestInspectorOfOtherNode(t *testing.T) {
 
 	laptop := push.SessionID{Account: juliet, ID: "s2"}
 	handle(t, n.Node, push.SessionOpen{Session: laptop, JID: juliet + "/laptop"})
+	handle(t, n.Node, push.PushEnable{Session: laptop, Key: enable(juliet).Key})
 	handle(t, n.Node, push.SessionPresence{Session: laptop, DoNotDisturb: true})
 	begins(".* The connection laptop has the status “do not disturb”")
 }

@@ -53,9 +53,7 @@ func TestTryPolicy(t *testing.T) {
 			})
 			time.Sleep(5 * time.Second)
 		}
-		laptop := push.SessionID{Account: id.Account, ID: "c2s-2"}
-		raise(push.SessionOpen{Session: laptop, JID: id.Account + "/laptop"})
-		raise(push.SessionPresence{Session: laptop, DoNotDisturb: true})
+		raise(push.SessionPresence{Session: id, DoNotDisturb: true})
 		raise(push.StanzaQueued{Session: id, Stanza: push.Stanza{
 			ID: "late", From: "romeo@example.net", To: id.Account, Class: push.ClassImportant,
 		}})

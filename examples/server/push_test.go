@@ -237,7 +237,8 @@ func TestRouterReadyDuringNew(t *testing.T) {
 // TestDoNotDisturb sets the presence "dnd" on Juliet's laptop. Her phone must
 // be notified of the messages when the laptop changes its presence or logs out.
 func TestDoNotDisturb(t *testing.T) {
-	bubble(t, func(w *world) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorldWith(t, 3, push.Policy{DoNotDisturbAllDevices: true})
 		phone := w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "phone", ""))
 		phone.Close()

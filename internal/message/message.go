@@ -122,8 +122,9 @@ type Message struct {
 	NoStore bool
 	// Delayed is set if the message is from a room that marked it as history.
 	Delayed bool
-	// Open reports whether the sender has the chat open. This is the case if
-	// the message contains the chat state active or composing (XEP-0085 §2).
+	// Open is set for the chat state composing (XEP-0085 §2). The state active
+	// does not count, because Gajim also sends it when its user has been idle
+	// for a minute (chatstates.py).
 	Open bool
 	// Archived is the message's ID in the archive of its recipient.
 	Archived string

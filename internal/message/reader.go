@@ -442,7 +442,7 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 		if space == "urn:xmpp:occupant-id:0" {
 			m.OccupantID = r.SharedAttr("id")
 		}
-	case "active", "composing": // XEP-0085
+	case "composing": // XEP-0085
 		m.Open = m.Open || space == nsStates
 	case "attention": // XEP-0224
 		m.Attention = m.Attention || space == nsAttention

@@ -85,7 +85,7 @@ func TestVetoIsNoDelay(t *testing.T) {
 // TestVerdictWaits checks that only a delayed notification waits.
 func TestVerdictWaits(t *testing.T) {
 	for _, dnd := range []bool{false, true} {
-		a := newTold(t, nil, registered("n1")...)
+		a := newTold(t, &Policy{DoNotDisturbAllDevices: true}, registered("n1")...)
 		a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: a.now}, nil)
 		a.Handle(SessionPresence{Session: phoneSession, DoNotDisturb: dnd}, Facts{Now: a.now}, nil)
 		a.message()

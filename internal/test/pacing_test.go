@@ -223,16 +223,15 @@ func TestRestartWithDoNotDisturb(t *testing.T) {
 		memory := NewMemoryStore()
 		svc := new(double.Publisher)
 		laptop := func(id string) SessionID { return SessionID{Account: juliet, ID: id} }
-		e := newEngine(t,
-			Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
+		policy := Policy{Expire: 48 * time.Hour, DoNotDisturbAllDevices: true}
+		e := newEngine(t, Config{Publisher: svc, Store: memory, Policy: policy})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 			SessionOpen{Session: laptop("l1")},
 			SessionPresence{Session: laptop("l1"), DoNotDisturb: true},
 			ArchiveAdded{Account: juliet, Stanza: message("m1")})
 		pass(time.Hour)
 		require.NoError(t, e.Close(t.Context()))
-		e = newEngine(t,
-			Config{Publisher: svc, Store: memory, Policy: Policy{Expire: 48 * time.Hour}})
+		e = newEngine(t, Config{Publisher: svc, Store: memory, Policy: policy})
 		pass(10 * time.Second)
 		handle(t, e, SessionOpen{Session: laptop("l2")},
 			SessionPresence{Session: laptop("l2"), DoNotDisturb: true})
@@ -252,7 +251,7 @@ func TestDue(t *testing.T) {
 	now := start
 	laptop := SessionID{Account: juliet, ID: "laptop"}
 	regs := []Registration{{Account: juliet, Key: phone}}
-	a := NewAccount(juliet, &Policy{MinInterval: time.Minute}, regs)
+	a := NewAccount(juliet, &Policy{MinInterval: time.Minute, DoNotDisturbAllDevices: true}, regs)
 	raise := func(ev Event) {
 		a.Handle(ev, Facts{Now: now}, nil)
 		a.Due(now, nil, nil)

@@ -160,7 +160,6 @@ func TestParseDisplayed(t *testing.T) {
 		`<message xmlns="jabber:client" to="ball@rooms.example.com" type="groupchat"><displayed xmlns="urn:xmpp:chat-markers:0" id="r1"/></message>`:                             {Chat: "ball@rooms.example.com", UpTo: "r1"},
 		`<message to="ball@rooms.example.com/Tybalt" type="chat"><displayed xmlns="urn:xmpp:chat-markers:0" id="m1"/><x xmlns="http://jabber.org/protocol/muc#user"/></message>`: {Chat: "ball@rooms.example.com/Tybalt", UpTo: "m1"},
 		`<message><displayed xmlns="urn:xmpp:chat-markers:0" id="m1"/></message>`:                                                                                                {Chat: juliet, UpTo: "m1"},
-		`<message to="romeo@example.net" type="chat"><active xmlns="http://jabber.org/protocol/chatstates"/></message>`:                                                          {Chat: "romeo@example.net"},
 		`<message to="romeo@example.net" type="chat"><composing xmlns="http://jabber.org/protocol/chatstates"/></message>`:                                                       {Chat: "romeo@example.net"},
 		publish("urn:xmpp:mds:displayed:0", `<item id="romeo@example.net">`+upTo+`</item>`):                                                                                      {Chat: "romeo@example.net", UpTo: "a7"},
 		publish("urn:xmpp:mds:displayed:0", `<item id="ball@rooms.example.com/Tybalt">`+upTo+`</item>`):                                                                          {Chat: "ball@rooms.example.com/Tybalt", UpTo: "a7"},
@@ -176,6 +175,7 @@ func TestParseDisplayed(t *testing.T) {
 		}
 	}
 	for _, stanza := range []string{
+		`<message to="romeo@example.net" type="chat"><active xmlns="http://jabber.org/protocol/chatstates"/></message>`,
 		`<message to="romeo@example.net"><body>hi</body></message>`,
 		`<message to="romeo@example.net"><displayed xmlns="urn:xmpp:chat-markers:0"/></message>`,
 		`<message to="romeo@example.net"><markable xmlns="urn:xmpp:chat-markers:0"/></message>`,

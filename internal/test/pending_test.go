@@ -18,7 +18,7 @@ import (
 func TestSinceIsFirstArrival(t *testing.T) {
 	// asleep returns an account whose phone has a hibernated session.
 	asleep := func(t *testing.T) *toldAccount {
-		a := newTold(t, nil, registered("phone")...)
+		a := newTold(t, &Policy{DoNotDisturbAllDevices: true}, registered("phone")...)
 		a.raiseLater(SessionRestored{
 			Session: phoneSession, JID: juliet + "/phone", IsBound: true, Bound: phone,
 			Hibernated: true,
@@ -89,7 +89,7 @@ func stanzaWithXML(t *testing.T, id, content string) Stanza {
 // encrypted form (Push 2.0).
 func newToldWithContent(t *testing.T) *toldAccount {
 	all := wishes.Match{Profile: wishes.MatchAll, Send: &wishes.WebPush{}}
-	return newTold(t, nil, Registration{
+	return newTold(t, &Policy{DoNotDisturbAllDevices: true}, Registration{
 		Account: juliet,
 		Key:     Key{Service: "push.example.net", Node: Push2Node + "phone"},
 		Wishes: &wishes.Wishes{
@@ -146,7 +146,7 @@ func TestCallExpiresInQuietTime(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := registered("phone")[0]
 			r.Health = health
-			a := newTold(t, &Policy{RetryDisabled: time.Hour}, r)
+			a := newTold(t, &Policy{RetryDisabled: time.Hour, DoNotDisturbAllDevices: true}, r)
 			laptop := SessionID{Account: juliet, ID: "laptop"}
 			a.raiseLater(SessionOpen{Session: laptop})
 			a.raiseLater(SessionPresence{Session: laptop, DoNotDisturb: true})

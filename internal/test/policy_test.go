@@ -456,6 +456,7 @@ func TestSet(t *testing.T) {
 		"IncludeBody=On":              {IncludeBody: true},
 		"IncludeBody=no":              {},
 		"StandIn=Post = off":          {StandIn: "Post = off"},
+		"StandIn=Neu\r":               {StandIn: "Neu"},
 		"StandIn=default":             {},
 		"StandIn=off":                 {NoStandIn: true},
 		"StandIn=None":                {NoStandIn: true},

@@ -370,7 +370,8 @@ func TestRestartDelaysOnlyDelayed(t *testing.T) {
 		laptop := SessionID{Account: juliet, ID: "laptop"}
 		store := NewMemoryStore()
 		var svc double.Publisher
-		e := newEngine(t, Config{Publisher: &svc, Store: store})
+		policy := Policy{DoNotDisturbAllDevices: true}
+		e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: policy})
 		handle(t, e,
 			PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 			SessionOpen{Session: laptop},
@@ -380,7 +381,7 @@ func TestRestartDelaysOnlyDelayed(t *testing.T) {
 		)
 		require.NoError(t, e.Close(t.Context()))
 
-		e = newEngine(t, Config{Publisher: &svc, Store: store})
+		e = newEngine(t, Config{Publisher: &svc, Store: store, Policy: policy})
 		e.Resumed()
 		pass(time.Second)
 		handle(t, e, offline("after"))

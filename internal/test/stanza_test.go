@@ -154,8 +154,8 @@ var meanings = []struct {
 	{"mention with active and noping", "groupchat", `<body>hi</body><mention xmlns="urn:xmpp:mentions:0" occupantid="o1"><active/><noping/><x/></mention>`, ContentText, ClassImportant, &Details{Mentions: []Mention{{OccupantID: "o1", Active: true, NoPing: true}}}},
 	{"mention with unknown elements", "groupchat", `<body>hi</body><mention xmlns="urn:xmpp:mentions:0" occupantid="o1"><active xmlns="some:thing"/><noping xmlns="some:thing"/></mention>`, ContentText, ClassImportant, &Details{Mentions: []Mention{{OccupantID: "o1"}}}},
 	{"key transport and unknown encryption", "chat", `<encrypted xmlns="urn:xmpp:omemo:2"><header/></encrypted><body>This is encrypted</body><encryption xmlns="urn:xmpp:eme:0" namespace="urn:xmpp:otr:0"/>`, ContentKeyTransport, ClassPlain, nil},
-	{"call of an occupant", "chat", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/><x xmlns="http://jabber.org/protocol/muc#user"/>`, ContentCall, ClassUrgent, &Details{Call: &Call{ID: "c1"}}},
-	{"invitation by an occupant", "chat", `<x xmlns="jabber:x:conference" jid="padua@rooms.example.net"/><x xmlns="http://jabber.org/protocol/muc#user"/>`, ContentInvitation, ClassImportant, &Details{Room: "padua@rooms.example.net"}},
+	{"call of an occupant", "chat", `<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/><x xmlns="http://jabber.org/protocol/muc#user"/>`, ContentCall, ClassUrgent, &Details{Private: true, Call: &Call{ID: "c1"}}},
+	{"invitation by an occupant", "chat", `<x xmlns="jabber:x:conference" jid="padua@rooms.example.net"/><x xmlns="http://jabber.org/protocol/muc#user"/>`, ContentInvitation, ClassImportant, &Details{Private: true, Room: "padua@rooms.example.net"}},
 	{"group call of Dino, in both formats",
 		"chat", `<invite xmlns="urn:xmpp:call-invites:0" id="c1" video="false" multi="true"><muji xmlns="urn:xmpp:jingle:muji:0" room="a@b"/></invite><propose xmlns="urn:xmpp:call-message:1" id="c1" video="true"/>`,
 		ContentCall, ClassUrgent, &Details{
@@ -794,7 +794,7 @@ func TestStanzaEdgeCases(t *testing.T) {
 func TestStanzaOpen(t *testing.T) {
 	const states = `xmlns="http://jabber.org/protocol/chatstates"/>`
 	for inside, want := range map[string]bool{
-		`<active ` + states: true, `<composing ` + states: true, `<paused ` + states: false,
+		`<active ` + states: false, `<composing ` + states: true, `<paused ` + states: false,
 		`<inactive ` + states: false, `<gone ` + states: false,
 		`<body>hi</body><gone ` + states:                false,
 		`<active xmlns="urn:example:other"/>`:           false,

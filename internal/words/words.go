@@ -17,8 +17,8 @@ const (
 	maxWord = 256
 )
 
-// Has reports whether text contains word as a separate word. It ignores quoted
-// lines, links and addresses.
+// Has reports whether text contains the name word, alone or with what a
+// language attaches to names. It ignores quoted lines, links and addresses.
 func Has(text, word string) bool {
 	word = strings.TrimSpace(word)
 	if word == "" || len(word) > maxWord {
@@ -35,7 +35,7 @@ func Has(text, word string) bool {
 		}
 		before := rune(-1)
 		for i, r := range line {
-			if sameFold(r, first) && isBoundary(before, r) && isWordAt(line, i, word) {
+			if sameFold(r, first) && separatesName(before, r) && isWordAt(line, i, word) {
 				return true
 			}
 			before = r
@@ -45,7 +45,7 @@ func Has(text, word string) bool {
 }
 
 // isWordAt reports whether line contains word at the index start. The word must
-// end there at a boundary, and must not be part of a link.
+// end there or have an ending, and must not be part of a link.
 func isWordAt(line string, start int, word string) bool {
 	size := foldedPrefix(line[start:], word)
 	if size == 0 {
@@ -54,7 +54,31 @@ func isWordAt(line string, start int, word string) bool {
 	end := start + size
 	last, _ := utf8.DecodeLastRuneInString(word)
 	after, _ := utf8.DecodeRuneInString(line[end:])
-	return isBoundary(last, after) && !inLink(line, start, end)
+	ends := separatesName(last, after) || hasEnding(line[start:end], line[end:])
+	return ends && !inLink(line, start, end)
+}
+
+// separatesName reports whether a name can begin or end between a and b.
+func separatesName(a, b rune) bool { return isBoundary(a, b) || isCaseless(a) || isCaseless(b) }
+
+// isCaseless reports whether r is a letter of a script without upper and lower
+// case. Most such scripts have no spaces, as in Japanese, or their languages
+// attach particles to names, as Korean, Tamil and Arabic do.
+func isCaseless(r rune) bool {
+	return r >= utf8.RuneSelf && unicode.In(r, unicode.Lo, unicode.Lm)
+}
+
+// hasEnding reports whether rest can begin with a grammatical ending of name,
+// as in the Finnish "Mikalle" or the Hungarian "Péternek". Many ordinary words
+// begin like a name, so the name must be capitalised and not too short.
+func hasEnding(name, rest string) bool {
+	const minName, maxEnding = 4, 4 // in characters
+	first, _ := utf8.DecodeRuneInString(name)
+	if !unicode.IsUpper(first) || utf8.RuneCountInString(name) < minName {
+		return false
+	}
+	ending := strings.TrimSuffix(rest, strings.TrimLeftFunc(rest, unicode.IsLower))
+	return ending != "" && utf8.RuneCountInString(ending) <= maxEnding
 }
 
 // mayContain is a quick check that returns false for most texts without r. It
@@ -129,11 +153,13 @@ func isUnspacedScript(r rune) bool {
 
 // inLink reports whether a part of a line belongs to a link or an address.
 func inLink(line string, start, end int) bool {
-	from := strings.LastIndexFunc(line[:start], unicode.IsSpace) + 1
-	to := len(line)
-	if i := strings.IndexFunc(line[end:], unicode.IsSpace); i >= 0 {
-		to = end + i
+	// In a text without spaces, a link ends where the other script begins.
+	isPart := func(r rune) bool {
+		isWideSign := r >= utf8.RuneSelf && unicode.IsPunct(r)
+		return !unicode.IsSpace(r) && !isCaseless(r) && !isWideSign
 	}
+	from := len(strings.TrimRightFunc(line[:start], isPart))
+	to := len(line) - len(strings.TrimLeftFunc(line[end:], isPart))
 	chunk := line[from:to]
 	if strings.Contains(chunk, "://") {
 		return true

@@ -340,7 +340,8 @@ func (f *fault) run(t *testing.T, used map[string]bool,
 		return f.store
 	}}
 	e, err := push.New(push.Config{Host: "example.com", Store: store,
-		Observer: m.Observer(), Policy: push.Policy{Grace: 3 * time.Minute},
+		Observer: m.Observer(),
+		Policy:   push.Policy{Grace: 3 * time.Minute, DoNotDisturbAllDevices: true},
 		Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 			if f.publish != nil && now() {
 				return f.publish(n)

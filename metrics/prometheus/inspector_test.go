@@ -74,8 +74,10 @@ func newWatched(t *testing.T) *watched {
 	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
 	var err error
 	w.engine, err = push.New(push.Config{
-		Host:     "example.com",
-		Policy:   push.Policy{Grace: 30 * time.Second, ServiceInFlight: 2},
+		Host: "example.com",
+		Policy: push.Policy{
+			Grace: 30 * time.Second, ServiceInFlight: 2, DoNotDisturbAllDevices: true,
+		},
 		Observer: push.Observers(m.Observer(), history.Observer()),
 		Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 			return serviceMoods[w.service.Load()](n)

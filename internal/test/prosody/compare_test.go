@@ -191,7 +191,7 @@ func (d *dispute) breaks(sent bool) string {
 	case sent && !slices.Contains(d.world.enabled[d.user], d.address):
 		return "R12: notified although it is not enabled"
 	case !sent && d.earlier == 0 && d.forWholeAccount(d.world, d.line) && !isCallEnd(d.xml) &&
-		!d.wasWithdrawn() && !d.canWait() && !d.removedSoon() && !d.isInvitedAgain():
+		!d.wasWithdrawn() && !d.canWait() && !d.removedSoon():
 		return "R6: not notified although the account has no session"
 	case sent && d.archived() && d.comparison.classes[d.of()] != "urgent" && !isCallEnd(d.xml) &&
 		d.isOnlineByClient():

@@ -35,7 +35,6 @@ var onlyProsody = []explanation{
 	{"R11 once", "The device was notified of the stanza, and is connected again. Prosody notifies again before that connection ends.", "already-notified", (*dispute).isStillFetching},
 	{"R11 once", "The device was notified of the stanza. Prosody marks only one copy of the stanza, and notifies again for other copies.", "already-notified", (*dispute).isRepeated},
 	{"R11 once", "The device was notified of an earlier subscription request of the contact.", "already-notified", (*dispute).isAskedAgain},
-	{"R11 once", "The device was notified of an earlier invitation to the room.", "already-notified", (*dispute).isInvitedAgain},
 	{"R11 once", "The device was notified of another stanza that announces the call.", "already-notified", (*dispute).isCallCopy},
 	{"R11 once", "An earlier notification of the stanza is pending. It is dropped later.", "already-notified", (*dispute).stillWaits},
 	{"R14 client", "The device has a session that has not enabled push. Prosody does not know whose session it is.", "session-active session-hibernated", (*dispute).isOnlineByClient},
@@ -218,23 +217,6 @@ func (d *dispute) isAskedAgain() bool {
 	return isRequest(d.xml) && d.notifiedOf(func(xml string) bool {
 		return isRequest(xml) && attribute(xml, "from") == attribute(d.xml, "from")
 	})
-}
-
-func (d *dispute) isInvitedAgain() bool {
-	room := invitedRoom(d.xml)
-	return room != "" && d.notifiedOf(func(xml string) bool { return invitedRoom(xml) == room })
-}
-
-// invitedRoom returns the room to which a stanza invites the user, or "".
-func invitedRoom(xml string) string {
-	if _, direct, ok := strings.Cut(xml, "'jabber:x:conference'"); ok {
-		return attribute(direct, "jid")
-	}
-	if !has("<invite ", "'urn:xmpp:muclight:0#affiliations'")(xml) {
-		return ""
-	}
-	start, _, _ := strings.Cut(xml, "<invite ")
-	return attribute(start, "from")
 }
 
 // notifiedOf reports whether this library has notified the registration of a

@@ -75,6 +75,7 @@ var endings = rapid.SliceOfN(rapid.SampledFrom([]ending{
 
 var policies = rapid.SampledFrom([]Policy{
 	{},
+	{DoNotDisturbAllDevices: true},
 	{MinInterval: 30 * time.Second, IncludeBody: true, WakeForAll: true},
 	{Remember: 4, MaxRegistrations: 2, Delay: -1, WakeForAll: true},
 	{ServiceInFlight: 1, BreakAfter: 2, Expire: 40 * time.Second, ExpireUrgent: 10 * time.Second, WakeForAll: true},

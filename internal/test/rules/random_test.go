@@ -31,7 +31,7 @@ var callActions = []string{
 // and a push service that fails.
 func randomCalls(r *rand.Rand) string {
 	var b strings.Builder
-	b.WriteString("policy Grace=30s\n")
+	b.WriteString("policy Grace=30s DoNotDisturbAllDevices=yes\n")
 	for n := range 2 {
 		fmt.Fprintf(&b, `stanza end%d <message from="romeo@example.net/orchard" to="USER">`+
 			`<retract xmlns="urn:xmpp:jingle-message:0" id="call%[1]d"/></message>`+"\n", n)
