@@ -118,13 +118,15 @@ func updated(t *testing.T, text string, hooks ...func(*story)) string {
 		return ofAccounts
 	}
 	ofEngine := playOnEngine(t, text)
-	ordered := ofAccounts
-	if restarts.MatchString(text) {
-		ordered = restarts.Split(ofAccounts, 2)[0]
-		ordered += ofEngine.text[restarts.FindStringIndex(ofEngine.text)[0]:]
-	}
-	if ofEngine.difference(ordered) == "" {
-		return ordered
+	// The order of the Engine's results varies, so prefer an order that exists.
+	for _, source := range []string{text, ofEngine.text} {
+		ordered := restarts.Split(ofAccounts, 2)[0]
+		if at := restarts.FindStringIndex(source); at != nil {
+			ordered += source[at[0]:]
+		}
+		if ofEngine.difference(ordered) == "" {
+			return ordered
+		}
 	}
 	return ofEngine.text
 }
