@@ -66,7 +66,8 @@ func (e *Engine) Services() []ServiceStatus {
 
 // StoreStatus describes how the Store works for an Engine.
 type StoreStatus struct {
-	// Away is set if the last call failed or took too long.
+	// Away is set if the last call failed or took too long. The Engine does not
+	// poll the Store, so Away also ends after five minutes without a call.
 	Away bool
 	// Deferred is the number of events that wait for registrations to be read.
 	Deferred int
@@ -85,6 +86,9 @@ type StoreStatus struct {
 	Failed string
 }
 
+// awayFor is how long a failed call says something about the Store.
+const awayFor = 5 * time.Minute
+
 // Store returns the state of the Store.
 func (e *Engine) Store() StoreStatus {
 	c := &e.storeStats
@@ -94,6 +98,9 @@ func (e *Engine) Store() StoreStatus {
 		Unwritten: int(e.unwrittenCount.Load()),
 		Calling:   int(c.activeQueues.Load()),
 		Fails:     int(c.failures.Load()),
+	}
+	if st.Away && st.Calling == 0 && st.Deferred == 0 {
+		st.Away = e.now().Sub(instant(c.lastEnd.Load()).time()) < awayFor
 	}
 	if at := c.failingSince.Load(); at != 0 {
 		st.Failing = instant(at).time()

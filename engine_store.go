@@ -93,6 +93,7 @@ type storeStats struct {
 	// These fields describe the failure for Engine.Store.
 	failures   atomic.Int64
 	lastFailed atomic.Value // the name of a method
+	lastEnd    atomic.Int64 // when the latest failed call returned, as an instant
 }
 
 // isFailing reports whether the latest call has failed or taken too long.
@@ -105,7 +106,7 @@ func (st *storeStats) fail(method string, began time.Time) {
 }
 
 // record records the result of a call.
-func (st *storeStats) record(method string, began time.Time, err error) {
+func (st *storeStats) record(method string, began, now time.Time, err error) {
 	switch {
 	case errors.Is(err, context.Canceled): // the caller no longer needed the call
 	case err == nil:
@@ -114,6 +115,7 @@ func (st *storeStats) record(method string, began time.Time, err error) {
 		st.failures.Store(0)
 	default:
 		st.failures.Add(1)
+		st.lastEnd.Store(int64(toInstant(now)))
 		st.fail(method, began)
 	}
 }
@@ -271,7 +273,7 @@ func (c *storeCall) finish(err error) {
 	en.storeQueue.late = false
 	endedByClose := err != nil && e.closing.Load() && c.ctx.Err() != nil
 	if !endedByClose {
-		e.storeStats.record(c.hook.Name, c.began, err)
+		e.storeStats.record(c.hook.Name, c.began, now, err)
 		e.reportStored(en.name, now, c.hook.Name, now.Sub(c.began), err)
 	}
 	c.apply(err)
@@ -316,14 +318,8 @@ func (e *Engine) startRead(en *entry) <-chan struct{} {
 		in = &e.rereads
 	}
 	l.readSlot = e.waitInLine(in, en, l.phoneCalls > 0, func(slot *line.Task) {
-		isNeeded := !en.Loaded() || en.isOutdated() || len(l.deferred) > 0 || en.hasUnsent()
-		if isNeeded {
-			e.queueRead(en, slot, finished)
-			return
-		}
-		slot.Done()
-		finished(nil)
-		e.reschedule(en)
+		// A read that is too late for its publish still counts for the next.
+		e.queueRead(en, slot, finished)
 	})
 	return l.readDone
 }
@@ -380,12 +376,32 @@ func (e *Engine) queueRead(en *entry, slot *line.Task, finished func(err error))
 	e.queueStoreCall(en, func() *storeCall { return call })
 }
 
+// These are the limits for repeating a read for which no message waits. The
+// registrations then only say whether the host should keep a hibernated session
+// for longer. That needs Config.Resumption, and a session that has not expired.
+const (
+	maxIdleRetries      = 4  // 15 seconds
+	maxRetriesForAdvice = 24 // ten minutes
+)
+
 // readFailed schedules the next read, but only if events or restored
 // notifications cannot go on without it. The shard's mu must be held.
 func (e *Engine) readFailed(en *entry) {
 	l := en.storeQueue
 	for _, p := range l.deferred {
 		p.done.Set(true)
+	}
+	limit := maxIdleRetries
+	if e.cfg.Resumption != nil {
+		limit = maxRetriesForAdvice
+	}
+	if l.readFails >= limit && !slices.ContainsFunc(l.deferred, (*deferredEvent).mayNotify) {
+		for len(l.deferred) > 0 {
+			e.decideOldest(en, new(Facts))
+		}
+		if e.deferredCount.Load() == 0 { // so the next Handle waits for its read
+			e.storeStats.awaitedSince.Store(0)
+		}
 	}
 	isNeeded := len(l.deferred) > 0 || en.restored && en.hasUnsent()
 	if isNeeded && l.nextRead.IsZero() {
@@ -716,6 +732,15 @@ type deferredEvent struct {
 	done line.Signal
 }
 
+// mayNotify reports whether the event is a Ping, or has a stanza other than a
+// plain presence.
+func (p *deferredEvent) mayNotify() bool {
+	_, isPing := p.ev.(Ping)
+	return isPing || slices.ContainsFunc(stanzasOf(p.ev), func(st Stanza) bool {
+		return st.Kind != KindPresence || st.Class > ClassPlain
+	})
+}
+
 // answer passes the Decision and err to Handle, if Handle still waits for them.
 // The shard's mu must be held.
 func (p *deferredEvent) answer(d *Decision, err error) {
@@ -811,6 +836,14 @@ func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 		d.Reason = ReasonDeferred
 	}
 	return p.err
+}
+
+// overtakesReads implements probe.OvertakesReads.
+func (e *Engine) overtakesReads(account string) (isLoaded bool) {
+	if e.deferredCount.Load() > storeSlots {
+		e.with(account, func(en *entry) { isLoaded = en.Loaded() })
+	}
+	return isLoaded
 }
 
 // errTooManyDeferred is returned by Handle for an event that is refused.

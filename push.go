@@ -457,7 +457,8 @@ type Resumption interface {
 
 // UnreadCounter is an optional hook that counts unread messages. Notifications
 // contain the result as message-count. Without the hook, message-count is the
-// number of messages that notified the device since it was last connected.
+// number of messages that notified the device since it was last connected. The
+// Engine forgets that number after Policy.RememberFor without a session.
 type UnreadCounter interface {
 	// Unread returns the number of unread messages of an account. The Engine
 	// calls Unread before each publish, possibly from several goroutines. If

@@ -320,7 +320,7 @@ func TestCallOvertakes(t *testing.T) {
 }
 
 // The Store is slow to read old registrations again. That must not delay a
-// first read. The reads whose notifications have been sent are not made.
+// first read.
 func TestRereadsDelayNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reads atomic.Int32
@@ -331,8 +331,9 @@ func TestRereadsDelayNobody(t *testing.T) {
 			handle(t, e, Offline{Account: account, Stanza: message("m2")})
 		}
 		assert.Equal(t, ReasonNoRegistration, handle(t, e, offline("m1")).Reason)
-		pass(11 * time.Second)
+		pass(time.Second)
 		assert.EqualValues(t, 64, reads.Load())
+		pass(time.Minute)
 		assert.Zero(t, parts(e)["store queues"])
 		closeAtOnce(t, e)
 	})
@@ -395,4 +396,48 @@ func TestFailedRereadIsNotRepeated(t *testing.T) {
 		assert.Equal(t, 2, e.Store().Fails)
 		closeAtOnce(t, e)
 	})
+}
+
+// In a burst, a read gets its slot only after the publish. It must still find
+// that the phone was deleted.
+func TestReadAfterPublish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(double.Slow(2*time.Second, "List"))
+		e := newEngine(t, Config{Publisher: accept, Store: store, Policy: undelayed})
+		all := append(users(64), juliet)
+		sleeping(t, e, all...)
+		remove(t, store, phone)
+		for _, account := range all {
+			handle(t, e, Offline{Account: account, Stanza: message("m2")})
+		}
+		pass(time.Minute)
+		assert.Empty(t, handle(t, e, offline("m3")).Verdicts)
+		closeAtOnce(t, e)
+	})
+}
+
+// Only a hibernation waits for a failing Store. The Engine soon leaves the Store
+// alone, and then no longer says that it is away.
+func TestHibernationDoesNotPollStore(t *testing.T) {
+	for reads, resumption := range map[int]Resumption{5: nil, 25: new(double.Hooks)} {
+		synctest.Test(t, func(t *testing.T) {
+			down := on()
+			store := double.NewStore(double.Failing(down, "List"))
+			r := Registration{Account: juliet, Key: phone, Client: "c", Enabled: time.Now()}
+			_, err := store.Enable(t.Context(), r, 0)
+			require.NoError(t, err)
+			e := newEngine(t, Config{Publisher: accept, Store: store, Resumption: resumption})
+			handle(t, e, SessionOpen{Session: phoneSession, Client: "c"},
+				HibernationStart{Session: phoneSession, Stanzas: []Stanza{{Kind: KindPresence}}})
+			pass(time.Minute)
+			assert.True(t, e.Store().Away)
+			pass(time.Hour)
+			assert.Equal(t, reads, e.Store().Fails)
+			assert.False(t, e.Store().Away)
+			down.Store(false)
+			d := handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+			assert.True(t, d.Notifies())
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
 }
