@@ -6,9 +6,12 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	parts "github.com/xmpp-push/push/internal/message"
 )
 
@@ -157,10 +160,12 @@ func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
 	}
 	s.account.raise(s.restoredEvent())
 	s.setPresence(saved.Away, saved.DND)
+	obsolete := s.obsoleteIn(queued)
 	for i := range queued {
 		s.appendEntry(s.restoredEntry(&queued[i], saved.IDs[s.numbered+1]))
 		if e := &s.entries[len(s.entries)-1]; e.message != nil {
 			s.ensureID(e) // while its number is still free
+			e.message.history = e.message.history || obsolete[i]
 		}
 		// After a restart, the Engine may have lost the notification. It knows
 		// the stanza if it has not.
@@ -181,6 +186,48 @@ func (s *Session) restore(c *Client, saved *state, queued []outgoing) {
 		s.mayHaveReceived = int32(len(queued))
 	}
 	s.hibernate()
+}
+
+// obsoleteIn returns the indexes of the messages in a restored queue that were
+// read, answered or retracted, as later stanzas of the queue show. account.mu
+// must be held.
+//
+// The Engine would apply these old stanzas to newer messages too. So obsoleteIn
+// applies the rules to an account that knows only this queue.
+func (s *Session) obsoleteIn(queued []outgoing) map[int]bool {
+	jid := s.account.jid
+	refers := func(out outgoing) bool {
+		st := &out.stanza
+		return out.kind == push.KindMessage &&
+			(isOwn(jid, st) || s.isReflection(st) || mayWithdraw(st))
+	}
+	if !slices.ContainsFunc(queued, refers) {
+		return nil
+	}
+	var d push.Decision
+	facts := push.Facts{Now: time.Now()}
+	trial := push.NewAccount(jid, new(push.Policy), nil)
+	trial.Handle(push.SessionOpen{Session: s.ID(), JID: s.jid}, facts, &d)
+	trial.Handle(push.PushEnable{Session: s.ID(), Key: push.Key{Service: "invalid"}}, facts, &d)
+	obsolete := make(map[int]bool)
+	for i := range queued {
+		st := queued[i].stanza
+		st.ID = cmp.Or(st.ID, strconv.Itoa(i))
+		// A connected client may have written without the earlier messages.
+		if s.disconnected && s.isReflection(&st) {
+			st.Info = &push.ChatInfo{Nick: addr.Resource(st.From)}
+		}
+		facts.Number = uint64(i)
+		trial.Handle(push.StanzaQueued{Session: s.ID(), Stanza: st}, facts, &d)
+		for _, drop := range d.Drops {
+			// If the caller has ended a call, the user must learn of it.
+			mayBeMissed := drop.Reason == push.ReasonCallEnded && !isOwn(jid, &st)
+			for _, n := range drop.Events {
+				obsolete[int(n)] = !mayBeMissed
+			}
+		}
+	}
+	return obsolete
 }
 
 // restoredEntry returns the entry for a stanza of Client.Queue. The argument id

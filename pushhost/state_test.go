@@ -437,3 +437,32 @@ func TestOldReplyInARestoredQueue(t *testing.T) {
 		})
 	}
 }
+
+// The Engine has forgotten a message, but the queue shows that the message needs
+// no notification. In the opposite order, the same stanzas show nothing.
+func TestObsoleteMessageInARestoredQueue(t *testing.T) {
+	const carbon = `<message from="%[1]s"><sent xmlns="urn:xmpp:carbons:2">` +
+		`<forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client" ` +
+		`from="%[1]s/laptop" to="romeo@example.net">%s</message></forwarded></sent></message>`
+	m := el(`<message from="romeo@example.net/a" id="1"><body>Hi</body></message>`)
+	for name, queue := range map[string][2]pushhost.XML{
+		"answer": {m, el(carbon, juliet, `<body>Ho</body>`)},
+		"marker": {m, el(carbon, juliet, `<displayed xmlns="urn:xmpp:chat-markers:0" id="1"/>`)},
+		"room":   {said("romeo", "1", "Hi"), said("juliet", "2", "Ho")},
+	} {
+		for first, want := range [][]string{nil, {"phone"}} {
+			t.Run(name, func(t *testing.T) {
+				inWorld(t, push.Config{}, func(w *world) {
+					s := w.phone("phone")
+					join(s, "juliet")
+					s.Disconnected()
+					state := s.State()
+					require.NoError(w, w.Close(w.Context()))
+					w.start()
+					w.continuePhone(state, 1, queue[first], queue[1-first])
+					w.want(want...)
+				})
+			})
+		}
+	}
+}
