@@ -1028,7 +1028,9 @@ func (a *Account) Overdue(now time.Time) (ev Event, next time.Time) {
 // missingEvent returns the event that notifies r of a stanza in r.missing.
 func (a *Account) missingEvent(r *registration, st *Stanza) Event {
 	if s := a.hibernatedSession(r); s != nil {
-		return StanzaQueued{Session: SessionID{a.name, s.id}, Stanza: *st}
+		ev := StanzaQueued{Session: SessionID{a.name, s.id}, Stanza: *st}
+		ev.Stanza.NotQueued = true
+		return ev
 	}
 	// The session has ended, and the device has no other session.
 	return ArchiveAdded{Account: a.name, Stanza: *st}

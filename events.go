@@ -270,7 +270,7 @@ type StanzaQueued struct {
 
 // HibernationEnd is raised when a hibernated session is resumed (XEP-0198 §5),
 // before the host sends the queued stanzas. Pending notifications for stanzas
-// of this session are dropped.
+// of this session are dropped, except for stanzas with the field NotQueued.
 type HibernationEnd struct {
 	Session SessionID
 }

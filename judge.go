@@ -365,7 +365,7 @@ func (j *judgement) setText(b *batch, st *Stanza, c Class) {
 // of class c is added. That is the part of the event's session, which is
 // withdrawn if the session delivers its stanzas after all.
 func (j *judgement) batchFor(st *Stanza, c Class) *batch {
-	if j.r.needsPush(st, c) {
+	if st.NotQueued || j.r.needsPush(st, c) {
 		return j.r.pace.batchFrom(nil)
 	}
 	return j.r.pace.batchFrom(j.session)

@@ -21,6 +21,7 @@ func (a *Account) Next() time.Time {
 			continue
 		}
 		next = deadline.Earlier(next, firstExpiry(p.waiting, a.policy))
+		next = deadline.Earlier(next, p.fetchEnd().time())
 		switch {
 		case p.overtakes():
 			next = deadline.Earlier(next, p.overtakesAt(a.delayedUntil(r)).time())
@@ -62,6 +63,7 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 			continue
 		}
 		a.dropExpired(r, now, e)
+		a.dropFetched(r, now, e)
 		held := a.delayedUntil(r)
 		p.noteWantedDelay(held, now)
 		switch {
@@ -107,6 +109,7 @@ func (a *Account) Pressing(k Key) bool {
 // another device, the notification waits until the user has been inactive for
 // the duration grace.
 func (p *pacer) schedule(sendAt instant, grace time.Duration) {
+	p.fetchedAt = 0 // the device does not fetch the new stanza
 	if p.sendAt == 0 {
 		p.grace = grace
 	}
@@ -190,7 +193,7 @@ func (a *Account) quietUntil(r *registration) instant {
 	if r.pace.ignoreQuiet {
 		return 0
 	}
-	until := r.pace.notBefore
+	until := max(r.pace.notBefore, r.pace.fetchEnd())
 	for _, s := range a.sessions {
 		applies := s.bound == r || a.policy.DoNotDisturbAllDevices && !s.hibernated()
 		if s.dnd && applies && a.heedsDoNotDisturb(r) {
@@ -207,6 +210,14 @@ func (a *Account) quietUntil(r *registration) instant {
 		until = max(until, toInstant(fromSeconds(s.lastActive).Add(r.pace.grace)))
 	}
 	return until
+}
+
+// fetchEnd returns p.fetchedAt as an instant. The quiet time lasts until then.
+func (p *pacer) fetchEnd() instant {
+	if p.fetchedAt == 0 {
+		return 0
+	}
+	return toInstant(fromSeconds(p.fetchedAt))
 }
 
 // heedsDoNotDisturb reports whether the presence dnd delays the notifications
@@ -334,6 +345,9 @@ type pacer struct {
 	lastError uint32
 	// lastWake is the time of the last silent wake-up, in seconds since 1970.
 	lastWake uint32
+	// fetchedAt is when a device that has connected in its quiet time counts as
+	// having the waiting stanzas, in seconds since 1970. It can be zero.
+	fetchedAt uint32
 	// tries counts how often the pending notification was sent, including the
 	// publish in flight.
 	tries int32
@@ -605,6 +619,7 @@ func (p *pacer) resetIfIdle() {
 		return
 	}
 	p.notBefore = 0
+	p.fetchedAt = 0
 	p.priority = priorityNormal
 	p.ignoreQuiet = false
 	if p.inFlight() {

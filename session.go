@@ -170,6 +170,7 @@ func (s *session) noteTraffic() {
 func (s *session) markDisconnected(now time.Time) {
 	if s.bound != nil && !s.hibernated() {
 		s.bound.disconnectedAt = toSeconds(now)
+		s.bound.pace.fetchedAt = 0
 	}
 }
 
@@ -288,13 +289,29 @@ func (a *Account) restore(e SessionRestored, now time.Time, d *Decision) {
 	}
 }
 
-// deviceReturned is called when r's device has connected again. It drops the
-// delayed notifications of r, because the device now fetches the messages.
+// fetchTime is the time that a connected device gets to fetch its messages. It
+// is well below the half minute for which iOS lets a woken app run.
+const fetchTime = 10 * time.Second
+
+// deviceReturned is called when r's device has connected again. The device now
+// fetches its messages, so a delayed notification is dropped after fetchTime.
 func (a *Account) deviceReturned(r *registration, now time.Time, e *Effects) {
 	r.markConnected()
 	r.resetUnread()
 	r.noteCallDevice(e)
-	if !r.pace.cannotWait() && toInstant(now) < a.quietUntil(r) {
+	if len(r.pace.waiting) > 0 && !r.pace.cannotWait() && toInstant(now) < a.quietUntil(r) {
+		r.pace.fetchedAt = toSeconds(now.Add(fetchTime))
+	}
+}
+
+// dropFetched drops the waiting notification of r if its device has stayed
+// connected until pacer.fetchedAt.
+func (a *Account) dropFetched(r *registration, now time.Time, e *Effects) {
+	if r.pace.fetchedAt == 0 || toSeconds(now) < r.pace.fetchedAt {
+		return
+	}
+	r.pace.fetchedAt = 0
+	if a.isConnected(r) {
 		all := func(batch) bool { return true }
 		r.drop(takeBatches(&r.pace.waiting, all), ReasonLive, "", e)
 		r.pace.resetIfIdle()
@@ -550,8 +567,9 @@ func (a *Account) SetClaimNumber(session string, n uint32) {
 }
 
 // bind binds s to r (rule R1). If another session was bound to r, bind unbinds
-// it and drops its notifications. Events of that session no longer notify the
-// device.
+// it, and its events no longer notify the device. Its silent wake-ups are
+// dropped. Its alerts stay until s acknowledges their stanzas, because the new
+// connection can end before the device has fetched them.
 //
 // If s was bound to another registration before, bind calls rebind for that
 // registration.
@@ -560,6 +578,10 @@ func (a *Account) bind(s *session, r *registration, e *Effects) {
 		o.bound = nil
 		e.addUnbound(r.Key, o, ReasonNewerSession)
 		a.endExtension(o, ReasonNewerSession, e)
+		alerts := func(b batch) bool { return b.session == o && b.class() > ClassPlain }
+		if slices.ContainsFunc(slices.Concat(r.pace.waiting, r.pace.flight), alerts) {
+			r.pace.detachSession(o, a.policy)
+		}
 		r.drop(r.pace.takeSession(o, ReasonNewerSession), ReasonNewerSession, "", e)
 	}
 	previous := s.bound

@@ -86,6 +86,7 @@ var sections = []section{
 	{73, codeParts},
 	{75, codeRejected},
 	{77, codeLogins},
+	{91, codeFetchedAt},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have

@@ -438,6 +438,15 @@ func codeIgnoreQuiet(c *codec, a *Account) {
 	}
 }
 
+// codeFetchedAt codes the field fetchedAt of each pacer.
+func codeFetchedAt(c *codec, a *Account) {
+	for i, r := range a.regs {
+		if c.entry(i, r.pace.fetchedAt != 0) {
+			c.uint32(&r.pace.fetchedAt)
+		}
+	}
+}
+
 // hasCallEnd reports whether the batches include the end of a call.
 func hasCallEnd(batches []batch) bool {
 	return slices.ContainsFunc(batches, func(b batch) bool {

@@ -84,6 +84,10 @@ type Stanza struct {
 	// Held reports whether the server holds the stanza back while the client is
 	// inactive (XEP-0352). Such a stanza notifies nobody (rule R13).
 	Held bool
+	// NotQueued reports whether the session of the event should have got the
+	// stanza, but does not have it in its queue. A resumption of the session
+	// then does not cancel the notification (rule R5).
+	NotQueued bool
 	// Archived reports whether ID is the stanza's ID in the account's archive.
 	// ParseStanza sets Archived if the stanza contains the account's
 	// <stanza-id/> with that ID (XEP-0359). The host need not set it in

@@ -130,6 +130,7 @@ type Host struct {
 	// seesRequests is set if the server passes its <r/> to ToClient.
 	seesRequests atomic.Bool
 	workers      line.Line // the accounts that have steps
+	express      line.Line // see lineFor
 	brake        *brake    // for too many waiting accounts
 	ticker       ticker
 	failures     summary.Limiter // for errors that can repeat themselves
@@ -178,6 +179,7 @@ func New[E Engine](cfg push.Config, start func(push.Config) (E, error)) (*Host, 
 	h.workers.Slots = workerSlots
 	h.workers.Timers = new(sync.Pool)
 	h.workers.MaxLate = maxLateWorkers
+	h.express = line.Line{Slots: workerSlots, MaxLate: maxLateWorkers, Timers: h.workers.Timers}
 	if h.local == nil {
 		h.workers.MaxLate = maxLateClusterWorkers
 	}
@@ -319,7 +321,13 @@ func (h *Host) Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 	if a.waitsForRemoval(ev) {
 		return push.Decision{}, errNotRemoved
 	}
-	return h.engine.Handle(ctx, ev)
+	d, err := h.engine.Handle(ctx, ev)
+	for _, c := range d.Changes {
+		if c.Kind == push.ChangeUnbound && c.Reason == push.ReasonNewerSession {
+			a.supersede(c.Session, ev.Subject().ID)
+		}
+	}
+	return d, err
 }
 
 // Wait waits until the Engine has handled the events of all earlier calls for

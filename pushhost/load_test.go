@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -109,6 +110,25 @@ func TestWorkersAreLimited(t *testing.T) {
 		require.Less(t, runtime.NumGoroutine()-before, 2500)
 		time.Sleep(5 * time.Minute)
 		require.Equal(t, 3500, c.rang())
+		require.NoError(t, c.Close(t.Context()))
+	})
+}
+
+// All workers wait for the Store, which Juliet's account does not need.
+func TestAccountInMemoryOvertakesReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t, push.Config{}, func(context.Context) error {
+			time.Sleep(4 * time.Second)
+			return nil
+		})
+		c.write(juliet, "romeo@example.net/a", "1")
+		time.Sleep(time.Minute)
+		c.announce(2500)
+		c.write(juliet, "romeo@example.net/a", "2")
+		began := time.Now()
+		require.NoError(t, c.Wait(t.Context(), juliet))
+		assert.Zero(t, time.Since(began))
+		time.Sleep(5 * time.Minute)
 		require.NoError(t, c.Close(t.Context()))
 	})
 }

@@ -164,6 +164,7 @@ func (s *Session) entryOfCopy(e Element, st *push.Stanza) entry {
 	n := entry{Element: e, sent: now, kind: push.KindMessage, mayAlert: mayAlert(st)}
 	if expected := s.delivered(st); expected != nil {
 		n.message = expected.message
+		n.isOld = n.message.left // an older session may have reported it
 	} else {
 		n.message = s.messageOfCopy(st, now)
 		n.isOld = n.mayAlert && s.mayHaveNotified(n.message, st)

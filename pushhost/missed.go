@@ -21,7 +21,8 @@ import (
 // This file does not check whether the user has read a message meanwhile, or
 // whether it was retracted. The Engine knows that, and then notifies nobody.
 //
-// account.mu must be held for the methods in this file.
+// account.mu must be held for the methods in this file, unless their comments
+// say otherwise.
 
 // missed is a message that a session has not got yet.
 type missed struct {
@@ -58,6 +59,7 @@ func (s *Session) expect(m *message, st *push.Stanza) {
 		x.missed = slices.Delete(x.missed, 0, 1)
 	}
 	o := &missed{Stanza: *st, message: m, due: s.dueTime(st, now), asleep: s.disconnected}
+	o.NotQueued = true
 	x.missed = append(x.missed, o)
 	if o.due != 0 {
 		s.account.tickBy(o.due)
@@ -209,6 +211,84 @@ func (s *Session) reportBeforeLeaving() {
 	s.reportMissed(stanzas)
 }
 
+// When a device has a new session, its older one can no longer notify it (rule
+// R1). But the new connection can end before the client has fetched anything.
+// So the new session expects the messages that the older one lacks.
+
+// lacking returns the messages that the selected sessions have not received. It
+// omits the queue of a disconnected session, which has notified the device. It
+// locks a.mu, and a can be nil.
+func (a *accountState) lacking(selects func(*Session) bool) (list []missed) {
+	if a == nil {
+		return nil
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, s := range slices.Clone(a.sessions) {
+		if !selects(s) {
+			continue
+		}
+		if !s.disconnected {
+			list = append(list, s.unacknowledged()...)
+		}
+		for _, o := range s.peek().missed {
+			list = append(list, *o)
+		}
+	}
+	return list
+}
+
+// unacknowledged returns the messages in the queue that can alert the user. It
+// releases account.mu while it reads an element.
+func (s *Session) unacknowledged() (list []missed) {
+	a := s.account
+	if !s.counting {
+		s.confirmOld(a.host.now())
+	}
+	var frozen []frozenEntry
+	for i := range s.entries {
+		if e := &s.entries[i]; e.message != nil && e.mayAlert {
+			frozen = append(frozen, s.freeze(e))
+		}
+	}
+	for _, e := range frozen {
+		a.mu.Unlock()
+		st, _ := s.stanzaOf(e)
+		a.mu.Lock()
+		if !s.isReflection(&st) {
+			list = append(list, missed{Stanza: a.withNicks(st, a.nicksIn), message: e.message})
+		}
+	}
+	return list
+}
+
+// inherit lets the session expect the result of accountState.lacking.
+func (s *Session) inherit(lacking []missed) {
+	for _, o := range lacking {
+		isExpected := func(p *missed) bool { return p.message == o.message }
+		if !slices.ContainsFunc(s.peek().missed, isExpected) {
+			s.expect(o.message, &o.Stanza)
+		}
+	}
+}
+
+// supersede is called if only a request to enable push has shown that two
+// sessions belong to one device. The arguments are their IDs. It locks a.mu,
+// and a can be nil.
+func (a *accountState) supersede(older, newer string) {
+	lacking := a.lacking(func(s *Session) bool { return s.id == older })
+	if len(lacking) == 0 {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, s := range a.sessions {
+		if s.id == newer {
+			s.inherit(lacking)
+		}
+	}
+}
+
 // A client can get a message as the result of an archive query (XEP-0313 §4.2),
 // or in a room's history (XEP-0045 §7.2.13). Such a stanza notifies nobody. But
 // if the client acknowledges it, the client has received the message in it. And
@@ -275,6 +355,7 @@ func (s *Session) entryOfResult(e Element, old oldMessage) entry {
 	}
 	r := &result{Element: e}
 	if o := s.removeMissed(func(o *missed) bool { return old.is(&o.Stanza) }); o != nil {
+		o.NotQueued = false
 		r.missed = &o.Stanza
 		n.message = o.message
 		n.mayAlert = true

@@ -131,7 +131,10 @@ func (h *Host) Open(c Client) *Session {
 	s.check = h.strict.open(s, account, &c)
 	var saved state
 	var queued []outgoing
-	if c.State != nil {
+	var lacking []missed
+	if c.State == nil {
+		lacking = h.loadAccount(account).lacking(s.hasSameDevice)
+	} else {
 		saved = s.decode(c.State)
 		for _, e := range c.Queue {
 			if out := h.readOutgoing(account, e); out.kind != push.KindNonza {
@@ -162,7 +165,13 @@ func (h *Host) Open(c Client) *Session {
 	if c.State != nil {
 		s.restore(&c, &saved, queued)
 	}
+	s.inherit(lacking)
 	return s
+}
+
+// hasSameDevice reports whether o has the same JID or client ID as s.
+func (s *Session) hasSameDevice(o *Session) bool {
+	return o.jid == s.jid || s.client != "" && o.client == s.client
 }
 
 // endReplaced ends the session that s replaces, and reports whether there was
@@ -171,7 +180,7 @@ func (a *accountState) endReplaced(s *Session) bool {
 	for _, o := range a.sessions {
 		if o.jid == s.jid || o.id == s.id {
 			o.check.replaced()
-			o.end(nil) // the device is connected, and needs no notification
+			o.end(nil) // s takes over the messages that o lacks
 			return true
 		}
 	}
@@ -296,8 +305,8 @@ func (s *Session) reconnect(h uint32) {
 // If the server notices late that a session has expired, archived messages
 // notify the device with a delay of two seconds until then.
 //
-// If a new session replaces this one, call Open first. The device is then not
-// notified, because it is connected.
+// If a new session replaces this one, call Open first. The device is then only
+// notified of the messages that the new session does not get either.
 func (s *Session) Close() {
 	if s.isOff() {
 		return

@@ -32,13 +32,14 @@ func TestForgottenResumed(t *testing.T) {
 func TestNewSessionReplacesOld(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		old := w.phone("phone")
-		w.chat("1", old)
+		m := w.chat("1", old)
 		s := w.login("phone")
 		require.NotNil(w, old.FromClient(enable("other")).Refusal)
 		old.Close()
 		old.Disconnected()
+		s.ToClient(m)
 		w.chat("2", s)
-		s.FromClient(ack(1))
+		s.FromClient(ack(2))
 		time.Sleep(time.Hour)
 		w.want()
 		require.Equal(w, []push.SessionClose{{Session: old.ID()}}, raised[push.SessionClose](w))
@@ -161,4 +162,67 @@ func TestOldestSessionEnds(t *testing.T) {
 		w.want("phone")
 		s.Close()
 	})
+}
+
+// A message has not reached the phone, whose next connection is short. The
+// phone must ring, unless that connection has brought it the message.
+func TestShortLogin(t *testing.T) {
+	troubles := map[string]func(w *world, s *pushhost.Session) pushhost.XML{
+		"not acknowledged": func(w *world, s *pushhost.Session) pushhost.XML {
+			return w.chat("1", s)
+		},
+		"not delivered": func(w *world, _ *pushhost.Session) pushhost.XML { return w.chat("1") },
+		"not published": func(w *world, s *pushhost.Session) pushhost.XML {
+			s.Disconnected()
+			return w.chat("1", s)
+		},
+	}
+	logins := map[string]pushhost.Client{
+		"resource":  {JID: juliet + "/phone"},
+		"client ID": {JID: juliet + "/other", ID: "c"},
+		"node":      {JID: juliet + "/other"},
+	}
+	cfg := push.Config{Policy: push.Policy{DelayImportant: true}}
+	for name, trouble := range troubles {
+		for same, client := range logins {
+			test := func(w *world, fetches bool, want ...string) {
+				old := w.Open(pushhost.Client{JID: juliet + "/phone", ID: client.ID})
+				old.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+				old.FromClient(enable("phone"))
+				m := trouble(w, old)
+				s := w.Open(client)
+				s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+				s.FromClient(enable("phone"))
+				old.Close()
+				if fetches {
+					s.ToClient(result("", "1", m))
+					s.FromClient(ack(1))
+				}
+				s.Close()
+				w.want(want...)
+			}
+			t.Run(name+", same "+same, func(t *testing.T) {
+				inWorld(t, cfg, func(w *world) { test(w, false, "phone") })
+				inWorld(t, cfg, func(w *world) { test(w, true) })
+			})
+		}
+	}
+}
+
+// A resumption does not deliver a message that is not in the queue.
+func TestResumptionWithoutMessage(t *testing.T) {
+	cfg := push.Config{Policy: push.Policy{DelayImportant: true, Delay: time.Minute}}
+	for _, isAsleep := range []bool{false, true} {
+		inWorld(t, cfg, func(w *world) {
+			s := w.phone("phone")
+			if isAsleep {
+				s.Disconnected()
+			}
+			w.chat("1", w.login("laptop"))
+			time.Sleep(40 * time.Second)
+			s.Resumed(0)
+			time.Sleep(time.Minute)
+			w.want("phone")
+		})
+	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/line"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/summary"
 )
 
@@ -34,7 +35,7 @@ type steps struct {
 	// brake is nil until there are maxPending steps.
 	brake *brake
 
-	slot line.Task       // the account's place in Host.workers
+	slot line.Task       // the account's place in its line
 	work line.Work       // lets a phone call go first in the Engine too
 	ctx  context.Context // carries work
 }
@@ -109,7 +110,7 @@ func (a *accountState) post(s step) {
 		q.slot.Turn = workerTurn
 		q.ctx = line.WithWork(context.Background(), &q.work)
 		a.steps = q
-		a.host.workers.Go(&q.slot, isCall, func() { a.work(&q.slot) })
+		a.host.lineFor(a.jid).Go(&q.slot, isCall, func() { a.work(&q.slot) })
 	} else if isCall {
 		q.slot.Hurry()
 	}
@@ -202,7 +203,7 @@ func (a *accountState) raiseAndThrottle(ev push.Event) {
 func (a *accountState) brake() *brake {
 	h, q := a.host, a.steps
 	if q == nil || len(q.pending) < maxPending {
-		if h.workers.Waiting() >= maxWaiting {
+		if h.workers.Waiting()+h.express.Waiting() >= maxWaiting {
 			return h.brake
 		}
 		return nil
@@ -361,6 +362,16 @@ const (
 	// maxThrottle limits the wait of one call.
 	maxThrottle = 100 * time.Millisecond
 )
+
+// lineFor returns the line in which an account waits for a worker. In a burst,
+// all workers can wait for the Store, which keeps the burst out of memory. The
+// accounts that need no Store then have a line of their own.
+func (h *Host) lineFor(account string) *line.Line {
+	if h.local != nil && probe.OvertakesReads(h.local, account) {
+		return &h.express
+	}
+	return &h.workers
+}
 
 // work is a worker. It runs the steps of an account, which has got the slot.
 func (a *accountState) work(slot *line.Task) {

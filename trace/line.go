@@ -104,6 +104,8 @@ type stanza struct {
 	ID   string  `json:"id"`
 	XML  *string `json:"xml"`
 	Held bool    `json:"held,omitempty"`
+	// NotQueued is Stanza.NotQueued.
+	NotQueued bool `json:"not_queued,omitempty"`
 	// Archived is Stanza.Archived. It need not be set if the XML contains the
 	// archive's stanza-id.
 	Archived bool `json:"archived,omitempty"`

@@ -765,6 +765,7 @@ func (r *Reader) stanza(account string, data json.RawMessage) (push.Stanza, erro
 			return push.Stanza{}, fmt.Errorf(format, shorten(s.ID))
 		}
 		st.Held = s.Held
+		st.NotQueued = s.NotQueued
 		st.Archived = st.Archived || s.Archived
 		return st, nil
 	}
@@ -783,6 +784,7 @@ func (r *Reader) stanza(account string, data json.RawMessage) (push.Stanza, erro
 		r.seen.add(seenID{account, s.ID}, st)
 	}
 	st.Held = s.Held
+	st.NotQueued = s.NotQueued
 	return st, nil
 }
 
@@ -933,7 +935,7 @@ var (
 		errors refusals failing succeeded disabled match lines after`)
 	// booleanFields contains the fields of a line whose values are booleans.
 	booleanFields = strings.Fields(`held archived notify missing important away
-		superseded hibernated extended`)
+		superseded hibernated extended not_queued`)
 	// policyTexts contains the fields of a policy whose values are text. All
 	// other fields of a policy are integers or booleans.
 	policyTexts = strings.Fields("stand_in contact")

@@ -35,10 +35,11 @@ func (w *Writer) stanza(st *push.Stanza) stanza {
 		x.close("r")
 	}
 	s := stanza{
-		ID:       st.ID,
-		XML:      new(x.b.String()),
-		Held:     st.Held,
-		Archived: st.Archived,
+		ID:        st.ID,
+		XML:       new(x.b.String()),
+		Held:      st.Held,
+		NotQueued: st.NotQueued,
+		Archived:  st.Archived,
 	}
 	s.addCorrections(st)
 	return s

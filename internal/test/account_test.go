@@ -602,6 +602,7 @@ func TestSnapshotOverdue(t *testing.T) {
 	ev, _ = b.Overdue(start.Add(2 * time.Second))
 	st := message("m1")
 	st.Body = ""
+	st.NotQueued = true
 	assert.Equal(t, StanzaQueued{Session: phoneSession, Stanza: st}, ev)
 	var d Decision
 	b.Handle(ev, Facts{Now: start.Add(2 * time.Second)}, &d)
@@ -721,6 +722,7 @@ func (p *sleepingPhone) overdue() (stanzas []Stanza) {
 		ev, _ := p.account.Overdue(p.now)
 		switch e := ev.(type) {
 		case StanzaQueued:
+			e.Stanza.NotQueued = false // as it was archived
 			stanzas = append(stanzas, e.Stanza)
 		case ArchiveAdded:
 			stanzas = append(stanzas, e.Stanza)

@@ -86,6 +86,8 @@ type vectorStanza struct {
 	ID   string `json:"id"`
 	XML  string `json:"xml"`
 	Held bool   `json:"held,omitempty"`
+
+	NotQueued bool `json:"not_queued,omitempty"`
 	// Archived is never written, because the XML shows it.
 	Archived bool `json:"archived,omitempty"`
 }

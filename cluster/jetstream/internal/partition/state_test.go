@@ -114,6 +114,7 @@ func TestOverdue(t *testing.T) {
 	out = Out{}
 	s.Advance(now.Add(2*time.Second), &out)
 	require.Len(t, out.Decided, 1)
+	st.NotQueued = true
 	assert.Equal(t, push.StanzaQueued{Session: phone, Stanza: st}, out.Decided[0].Event)
 	assert.Equal(t, archived, out.Decided[0].Number)
 	assert.Equal(t, []Ref{{phone.Account, key}}, out.Ready)
