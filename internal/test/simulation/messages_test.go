@@ -32,6 +32,9 @@ type device struct {
 	// removedAt is when the library was done with its removal, and deletedAt
 	// when its row was deleted in the database. They can be forever.
 	removedAt, deletedAt time.Duration
+	// mayBeGone is set from a possible end of its registration until it has a
+	// new one.
+	mayBeGone bool
 
 	inFlight, backoff spans // its publishes, and the pauses after failed ones
 	failingSince      time.Duration
@@ -43,7 +46,10 @@ type publish struct {
 	class           push.Class
 	process         *process
 	accepted, hangs bool
-	// mayRepeat is set for a call whose reply came after it had expired.
+	// arrives is set if the push service delivers it, even if it is canceled.
+	arrives, canceled bool
+	// mayRepeat is set for a call whose reply came after it had expired, and if
+	// Close has reported that it has canceled publishes.
 	mayRepeat bool
 }
 
@@ -72,7 +78,7 @@ type message struct {
 	at               time.Duration
 	fates            map[string]*fate // by client
 	// mayRepeat is set if a restart has lost which devices the message has
-	// notified, or if a notified device has come back without acknowledging it.
+	// notified.
 	mayRepeat bool
 	// displaced is set if a restart or a flood may have made the Engine forget
 	// that the user has read the message.
@@ -92,6 +98,12 @@ type fate struct {
 	fetched bool
 	// forgotten is set if a restart has lost that the message has arrived.
 	forgotten bool
+	// mayRepeat is set if the device has come back without acknowledging the
+	// message.
+	mayRepeat bool
+	// isBeforeEnable is set if the device has got a new registration since the
+	// message. That registration remembers nothing.
+	isBeforeEnable bool
 	// readAt is when the user has read the message on another device, or zero.
 	readAt time.Duration
 	// mayRingAtEnd is set if the end of the session is a reason to ring.
@@ -226,7 +238,7 @@ func (u *user) stored(m *message) {
 	for _, c := range u.clients {
 		if f := m.fates[c.name]; !anywhere && m.at == u.now() {
 			u.owe(m, c)
-		} else if !f.arrived || f.forgotten || m.mayRepeat {
+		} else if !f.arrived || f.forgotten || f.isBeforeEnable || m.mayRepeat {
 			u.mayRing(f)
 		}
 	}
@@ -271,20 +283,28 @@ func (u *user) mayRingAgain(c *client, progress time.Duration) {
 	u.mayRing(m.fates[c.name])
 }
 
-// loggedIn records that the client fetches what it has missed.
-func (u *user) loggedIn(c *client) {
+// loggedIn records that the session c replaces old. The client gets new time to
+// fetch the messages that a connected session still lacked.
+func (u *user) loggedIn(c, old *client) {
 	for _, m := range u.messages {
-		u.mayFetch(m, c)
+		f := m.fates[c.name]
+		f.cameBack()
+		if old.session == nil || old.cut || f.arrived {
+			continue
+		}
+		u.oweAnew(m, c)
+		if f.reasons != nil {
+			u.mayRing(f)
+		}
+	}
+	for _, st := range old.held {
+		u.owe(st.message, c)
 	}
 }
 
-// mayFetch records that the client is awake, and can fetch a message. If it
+// cameBack records that the client is awake, and can fetch the message. If it
 // leaves without it, or misses another copy, it can be notified again.
-func (u *user) mayFetch(m *message, c *client) {
-	f := m.fates[c.name]
-	m.mayRepeat = m.mayRepeat || !f.arrived && f.reasons != nil
-	u.waive(f)
-}
+func (f *fate) cameBack() { f.mayRepeat = f.mayRepeat || !f.arrived && f.reasons != nil }
 
 // resumed records that the client gets new time to acknowledge its queue.
 func (u *user) resumed(c *client) {
@@ -292,7 +312,7 @@ func (u *user) resumed(c *client) {
 		if f := m.fates[c.name]; f.queued || f.fetched {
 			u.oweAnew(m, c)
 		} else {
-			u.mayFetch(m, c)
+			f.cameBack()
 		}
 	}
 }
@@ -318,14 +338,22 @@ func (d *device) doubt() {
 	}
 }
 
+// unregister records that the device's registration may have ended.
+func (d *device) unregister() {
+	d.doubt()
+	d.mayBeGone = true
+}
+
 // enabled records that the server has confirmed a request to enable push.
 func (d *device) enabled() {
 	d.since = d.now()
 	d.doubts[len(d.doubts)-1].to = d.now()
+	if !d.mayBeGone {
+		return
+	}
+	d.mayBeGone = false
 	for _, m := range d.messages {
-		m.mayRepeat = true // a new registration remembers nothing
-		m.displaced = true
-		m.fates[d.name].forgotten = true
+		m.fates[d.name].isBeforeEnable = true
 	}
 }
 
@@ -340,7 +368,7 @@ func (u *user) restarted(lost loss) {
 	u.forget()
 	for _, m := range u.messages {
 		m.mayRepeat = m.mayRepeat || lost.history || lost.killed && !u.archive
-		m.displaced = true
+		m.displaced = m.displaced || m.mayRepeat || lost.killed
 		for _, f := range m.fates {
 			u.restartFate(m, f, lost)
 		}
@@ -357,8 +385,8 @@ func (u *user) restarted(lost loss) {
 
 func (u *user) restartFate(m *message, f *fate, lost loss) {
 	f.forgotten = f.arrived
-	if f.readAt != 0 && !f.arrived { // the Engine stores no message that was read
-		m.mayRepeat = true
+	if f.readAt != 0 && !f.arrived && m.displaced {
+		f.mayRepeat = true
 		u.mayRing(f)
 	}
 	isLost := f.debt != nil && f.debt.from+f.debt.within-promptly >= lost.since
@@ -384,7 +412,7 @@ func (d *device) explains(m *message, ring time.Duration) bool {
 	if m.at > ring || d.isKnownAsRead(m, ring) {
 		return false
 	}
-	if m.isSpam && !d.vetoFailed.overlap(m.at, ring) && d.process.failedVetoes <= hookSlots {
+	if m.isSpam && !d.vetoFailed.overlap(m.at, ring) && !d.vetoSkipped.overlap(m.at, ring) {
 		return false
 	}
 	// If a cluster has lost the events of m, it notifies when the queue is
@@ -400,8 +428,12 @@ func (d *device) explains(m *message, ring time.Duration) bool {
 // isKnownAsRead reports whether the Engine must have known at the time of a
 // ring that the user has read m on another device.
 func (d *device) isKnownAsRead(m *message, ring time.Duration) bool {
-	readAt := m.fates[d.name].readAt
-	if readAt == 0 || m.displaced || !m.archived && !m.inRoom || d.outages.overlap(m.at, ring) {
+	f := m.fates[d.name]
+	readAt := f.readAt
+	if readAt == 0 || m.displaced || f.isBeforeEnable {
+		return false
+	}
+	if !m.archived && !m.inRoom || d.outages.overlap(m.at, ring) {
 		return false
 	}
 	return uncovered(readAt, ring, d.excusesForEvents(readAt, ring)) > 10*time.Millisecond

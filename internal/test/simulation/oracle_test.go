@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -25,6 +26,8 @@ const (
 	// rememberFor is how long the messages of an account without a session are
 	// remembered.
 	rememberFor = 10 * time.Minute
+	// deletedFor is how long a phone can ring after its deletion.
+	deletedFor = 5 * time.Minute
 	// ignoredDelay is the delay by devices that a push service ignores.
 	ignoredDelay = 2 * time.Second
 
@@ -95,6 +98,8 @@ func (d *device) published(pub *publish, n *push.Notification, err error, isIgno
 	pub.to = now
 	d.inFlight.add(pub.from, now)
 	d.activeAt = now
+	pub.canceled = errors.Is(err, context.Canceled)
+	pub.accepted = pub.canceled && pub.arrives
 	var reply *push.ReplyError
 	switch {
 	case pub.process.ended:
@@ -107,7 +112,7 @@ func (d *device) published(pub *publish, n *push.Notification, err error, isIgno
 			return
 		}
 	case err == replies["says gone"]:
-		d.doubt()
+		d.unregister()
 	case isIgnored:
 		d.line(d.service+" ignores").full.add(now, now+servicePause)
 	case !errors.As(err, &reply):
@@ -153,6 +158,11 @@ func (u *user) stopped(e *ending) {
 	isForgotten := uncovered(e.to, e.to+rememberFor, []spans{u.outages}) == 0
 	lost.history = lost.since == 0 || !u.keeper || e.killed && u.keep != push.KeepAll || isForgotten
 	u.restarted(lost)
+	for _, d := range u.devices {
+		for _, pub := range d.publishes {
+			pub.mayRepeat = pub.mayRepeat || pub.canceled && pub.to >= e.from && e.err != nil
+		}
+	}
 }
 
 // keptFailed is called after a call of Kept that was in trouble. The Engine
@@ -231,7 +241,9 @@ func (d *device) checkOnlyOnce() {
 				continue
 			}
 			tried[m] = true
-			if other, taken := ringOf[m]; !taken || m.mayRepeat || match(other, tried) {
+			f := m.fates[d.name]
+			mayRepeat := m.mayRepeat || f.mayRepeat || f.isBeforeEnable
+			if other, taken := ringOf[m]; !taken || mayRepeat || match(other, tried) {
 				ringOf[m] = ring
 				return true
 			}
@@ -257,10 +269,32 @@ func (d *device) checkPublish(n *push.Notification) {
 	if now > d.removedAt {
 		d.breaks("a removed phone is silent", "it gets a publish at %v", now)
 	}
-	since := now - 5*time.Minute
-	if since > d.deletedAt && !overlap(since, now, append(d.excusesForStore(), d.down)) {
+	if now > d.deletedAt && !d.mayRingDeleted() {
 		d.breaks("a deleted phone falls silent", "it gets a publish at %v", now)
 	}
+}
+
+// mayRingDeleted reports whether a device may get a publish now, although it
+// has been deleted in the database.
+func (d *device) mayRingDeleted() bool {
+	now := d.now()
+	since := now - deletedFor
+	switch {
+	case d.deletedAt < d.listedAt && d.listedAt < now: // the Store has said so
+		return false
+	case since <= d.deletedAt, d.down.overlap(now, now), d.storeFailedAt >= since:
+		return true
+	}
+	// The read for this publish must be late. That for an earlier publish must
+	// have failed, or still be on its way.
+	waits := d.excusesForStore()
+	for _, pub := range d.publishes {
+		hasRead := pub.from-deletedFor > max(d.deletedAt, d.storeFailedAt)
+		if hasRead && pub.process == d.process && uncovered(pub.from, now, waits) > 0 {
+			return false
+		}
+	}
+	return uncovered(now-callTime/2, now, waits) == 0
 }
 
 // checkReadIsNeeded is called when a read begins. One read may be left over
@@ -359,9 +393,28 @@ func (s *server) checkClose(e *ending, limit time.Duration) {
 		return
 	}
 	s.checkPrivate(e.err.Error())
-	if !s.process.troubled && (s.keeper || errors.Is(e.err, push.ErrMisuse)) {
-		s.breaks(nil, "Close fails only for a reason", "%v", e.err)
+	reasons := []spans{s.process.troubled, s.outages, s.line("pool").full}
+	for _, err := range e.err.(interface{ Unwrap() []error }).Unwrap() {
+		hasReason := !s.keeper || overlap(e.from, e.to, reasons)
+		if errors.Is(err, push.ErrMisuse) {
+			hasReason = slices.ContainsFunc(s.troubles, func(tr trouble) bool {
+				return tr.looksLike(err)
+			})
+		}
+		if !hasReason {
+			s.breaks(nil, "Close fails only for a reason", "%v", err)
+		}
 	}
+}
+
+// looksLike reports whether Config.Strict can take the trouble for the given
+// mistake of the server. Strict reports mistakes from a process's whole life.
+func (tr trouble) looksLike(mistake error) bool {
+	if strings.Contains(mistake.Error(), "no reply has ever arrived") {
+		return slices.Contains(services, tr.what)
+	}
+	// These troubles hide events from Strict.
+	return tr.what == "cluster" || tr.what == "Quick" && tr.how == "exits"
 }
 
 // report calls Message or Offline, and checks how long the server has waited.

@@ -64,6 +64,16 @@ func (list *spans) add(from, to time.Duration) *span {
 
 func (list *spans) begin(now time.Duration) *span { return list.add(now, forever) }
 
+// resume is like begin, but continues the last span if it has only just ended.
+func (list *spans) resume(now time.Duration) *span {
+	if n := len(*list); n > 0 && (*list)[n-1].to == now {
+		last := (*list)[n-1]
+		last.to = forever
+		return last
+	}
+	return list.begin(now)
+}
+
 func (list spans) overlap(from, to time.Duration) bool {
 	return slices.ContainsFunc(list, func(s *span) bool { return s.from <= to && from <= s.to })
 }

@@ -44,6 +44,10 @@ var (
 	only      = flag.String("troubles", "all", "the numbers of the troubles to play, with commas")
 )
 
+// usualSeeds is the number of seeds in an ordinary run. Only later seeds can
+// have thousands of accounts, because these take seconds.
+const usualSeeds = 300
+
 // TestSimulation plays some seeds. If one breaks a promise, the test looks for
 // the fewest troubles that still break it, and prints a command that repeats
 // the failure. A seed does not fix the order of goroutines, so a failure that
@@ -57,7 +61,7 @@ func TestSimulation(t *testing.T) {
 	case testing.Short() || testenv.Race:
 		count = 40
 	default:
-		count = 300
+		count = usualSeeds
 	}
 	end := time.Now().Add(*timeLimit)
 	for seed := *firstSeed; seed < *firstSeed+count && time.Now().Before(end); seed++ {
@@ -116,6 +120,10 @@ type habits struct {
 	keep                      push.KeepMode
 	slots                     int // Policy.ServiceInFlight
 	hooks                     []string
+	// If connections is not zero, the calls of the Store wait for a pool of so
+	// many connections, and then take queryTime.
+	connections int
+	queryTime   time.Duration
 }
 
 // steps is the number of things that happen on a server, besides its troubles.
@@ -155,7 +163,32 @@ func newPlan(seed uint64) *plan {
 		}
 	}
 	p.chooseTroubles(d)
+	p.chooseLoad(d)
 	return p
+}
+
+// chooseLoad adds what matters only with a crowd.
+func (p *plan) chooseLoad(d dice) {
+	p.queryTime = 50 * time.Millisecond
+	if p.seed >= usualSeeds && d.oneIn(300) {
+		p.crowd = 2000
+		p.slots = 64
+		p.queryTime = 3 * time.Millisecond
+	}
+	if p.crowd >= 150 && !p.cluster && d.oneIn(2) {
+		p.connections = 2
+	}
+	if p.crowd == 0 {
+		return
+	}
+	for i := range p.troubles {
+		if tr := &p.troubles[i]; tr.how == "restarts" && d.oneIn(3) {
+			tr.how = "restarts in a burst"
+		}
+	}
+	if d.oneIn(2) {
+		p.addTrouble(trouble{what: "server", how: "loses a row"}, d.IntN(steps/2))
+	}
 }
 
 // shrink leaves out each trouble without which the promise is still broken, and
@@ -194,6 +227,7 @@ type server struct {
 	turn    chan struct{}
 	began   time.Time
 	db      *push.MemoryStore
+	pool    chan struct{} // has a value for each connection in use
 	process *process
 	host    *pushhost.Host
 	users   []*user
@@ -209,9 +243,11 @@ type server struct {
 	// the part of them in which the Engine waits for it.
 	unrestored, starting spans
 	// outages contains the times in which a cluster accepted no events.
-	outages  spans
-	story    []entry
-	breaches map[string]*breach
+	outages spans
+	// vetoSkipped contains the times in which VetoStanza may have been skipped.
+	vetoSkipped spans
+	story       []entry
+	breaches    map[string]*breach
 }
 
 func (s *server) lock()              { s.turn <- struct{}{} }
@@ -242,7 +278,7 @@ func (p *plan) play(t *testing.T) map[string]*breach {
 	synctest.Test(t, func(t *testing.T) {
 		s := &server{
 			plan: p, dice: newDice(p.seed, -2), t: t, turn: make(chan struct{}, 1),
-			began: time.Now(), db: push.NewMemoryStore(),
+			began: time.Now(), db: push.NewMemoryStore(), pool: make(chan struct{}, p.connections),
 			byJID: map[string]*user{}, lines: map[string]*line{}, breaches: breaches,
 		}
 		s.lock()
@@ -271,6 +307,9 @@ func (s *server) populate() {
 		}
 	}
 	s.pass(time.Second)
+	for len(s.pool) > 0 {
+		s.pass(time.Second)
+	}
 	for _, u := range s.users[s.lively:] {
 		if c := u.clients[0]; s.oneIn(3) || !s.streamManagement {
 			u.logOut(c)

@@ -62,25 +62,26 @@ func (tr trouble) String() string {
 	return text
 }
 
+func (p *plan) addTrouble(tr trouble, step int) {
+	tr.number = len(p.troubles)
+	tr.step = step
+	p.troubles = append(p.troubles, tr)
+}
+
 func (p *plan) chooseTroubles(d dice) {
-	add := func(tr trouble, step int) {
-		tr.number = len(p.troubles)
-		tr.step = step
-		p.troubles = append(p.troubles, tr)
-	}
 	// A storm is some troubles that begin close together. The server often
 	// stops in the middle of one.
 	for range pick(d, 1, 2, 3, 4) {
 		step := d.IntN(steps - 8)
 		for range pick(d, 0, 1, 2, 3, 4) {
-			add(p.anyTrouble(d), step+d.IntN(3))
+			p.addTrouble(p.anyTrouble(d), step+d.IntN(3))
 		}
 		if d.oneIn(3) {
 			continue
 		}
 		stop := trouble{what: "server", how: pick(d, "restarts", "restarts", "is killed")}
 		stop.lasts = pick(d, 4*time.Second, 10*time.Second, 30*time.Second)
-		add(stop, step+2+d.IntN(6))
+		p.addTrouble(stop, step+2+d.IntN(6))
 	}
 }
 
@@ -132,6 +133,13 @@ func (s *server) beginTroubles(step int) {
 	for _, tr := range s.troubles {
 		switch {
 		case tr.step != step:
+		case tr.how == "loses a row": // of the crowd's phone that bursts reach last
+			if u := s.users[s.lively]; u.changing == 0 {
+				u.devices[0].delete()
+			}
+		case tr.how == "restarts in a burst":
+			s.burst()
+			s.restart(false, tr.lasts)
 		case tr.what == "server":
 			s.restart(tr.how == "is killed", tr.lasts)
 		default:
@@ -156,7 +164,6 @@ func (p *process) troubleOf(what string, u *user) *ongoing {
 		if tr.once {
 			tr.until = p.now()
 		}
-		p.troubled = true
 		p.note(u, "%s %s", what, tr.how)
 		return &hit
 	}
@@ -168,13 +175,16 @@ type process struct {
 	*server
 	engine *push.Engine
 	// ended is set when it has exited. Its calls then have no effect.
-	ended    bool
-	troubled bool             // a trouble has hit one of its calls
+	ended  bool
+	writes int // the running calls of Update and Keep that have no trouble
+	// troubled contains its calls that were in trouble, except for publishes
+	// that have returned by themselves.
+	troubled spans
 	lastCall time.Duration    // of the server's code, or the end of Close
 	owed     map[decided]bool // see ledger
-	// failedVetoes counts the calls of VetoStanza that have given no answer.
-	failedVetoes int
-	startedAt    time.Duration
+	// lateVetoes counts the calls of VetoStanza that exceed their time.
+	lateVetoes int
+	startedAt  time.Duration
 	// See keptFailed.
 	keptCalls int
 	keptSince time.Duration
@@ -196,6 +206,13 @@ func (p *process) isCalled(name string) bool {
 
 // suffer lets a call suffer its trouble, and returns the call's error.
 func (p *process) suffer(ctx context.Context, tr *ongoing) (err error) {
+	call := p.troubled.begin(p.now())
+	defer func() {
+		call.to = p.now()
+		if slices.Contains(services, tr.what) && !errors.Is(err, context.Canceled) {
+			*call = span{}
+		}
+	}()
 	switch left := tr.until - p.now(); tr.how {
 	case "is slow":
 		err = p.wait(ctx, tr.delay)
@@ -245,7 +262,7 @@ func (p *process) occupy(name string, slots int, turn time.Duration) (leave func
 	l := p.line(name)
 	l.running++
 	if l.running >= slots && l.current == nil {
-		l.current = l.full.begin(p.now())
+		l.current = l.full.resume(p.now())
 	}
 	hasLeft := false
 	free := func() {
@@ -301,8 +318,14 @@ func (p *process) callHook(ctx context.Context, hook, account string) error {
 		}
 	}
 	if hook == "VetoStanza" && (tr.how != "is slow" || tr.delay > hookTurn) {
-		p.failedVetoes++
 		u.vetoFailed.add(p.now(), max(tr.until, p.now()+tr.delay))
+		if tr.delay > 0 || tr.how == "hangs" || tr.how == "times out" {
+			p.lateVetoes++
+		}
+	}
+	full := p.line(hook).current
+	if hook == "VetoStanza" && full != nil && p.lateVetoes > hookSlots {
+		p.vetoSkipped = append(p.vetoSkipped, full)
 	}
 	return p.suffer(ctx, tr)
 }
@@ -337,7 +360,10 @@ func (p *process) callStore(ctx context.Context, method, account string) (err er
 	if tr := p.troubleOf(method, u); tr != nil {
 		err = p.sufferInStore(ctx, tr, u)
 	} else {
-		err = p.wait(ctx, time.Millisecond)
+		err = p.query(ctx, method, u)
+	}
+	if err == nil && method == "List" && !u.removing {
+		u.listedAt = p.now()
 	}
 	switch {
 	case err != nil:
@@ -347,6 +373,32 @@ func (p *process) callStore(ctx context.Context, method, account string) (err er
 		u.wasRead()
 	}
 	return err
+}
+
+// maxWriters is the number of connections that the database accepts for writes.
+// It is PostgreSQL's default for max_connections.
+const maxWriters = 100
+
+// query waits for a healthy database. For Kept, u is nil.
+func (p *process) query(ctx context.Context, method string, u *user) error {
+	if method == "Update" || method == "Keep" {
+		p.writes++
+		defer func() { p.writes-- }()
+		if p.writes > maxWriters {
+			p.breaks(nil, "writes are limited", "the database refuses a connection at %v", p.now())
+			return double.ErrDown
+		}
+	}
+	if p.connections == 0 || u == nil {
+		return p.wait(ctx, time.Millisecond)
+	}
+	call := u.storeCalls.begin(p.now())
+	defer func() { call.to = p.now() }()
+	defer p.occupy("Store", storeSlots, forever)()
+	defer p.occupy("pool", p.connections, forever)()
+	p.unlocked(func() { p.pool <- struct{}{} })
+	defer func() { <-p.pool }()
+	return p.wait(ctx, p.queryTime)
 }
 
 // sufferInStore is like suffer, and records the call. For Kept, u is nil.
@@ -364,6 +416,9 @@ func (p *process) sufferInStore(ctx context.Context, tr *ongoing, u *user) (err 
 		call.to = p.now()
 		if err != nil {
 			call.to += storeRetry
+		}
+		if err != nil && u != nil {
+			u.storeFailedAt = p.now()
 		}
 	}()
 	return p.suffer(ctx, tr)
@@ -392,6 +447,7 @@ func (p *process) Publish(ctx context.Context, n *push.Notification) (err error)
 	defer p.occupy(name, slots, forever)()
 	defer p.occupy(d.service+" for calls", min(2*p.slots, 64), forever)()
 	pub := &publish{span: span{p.now(), forever}, class: n.Class, process: p}
+	pub.arrives = tr == nil || tr.how == "is slow"
 	d.publishes = append(d.publishes, pub)
 	err = double.ErrDown // if it panics
 	defer func() { d.published(pub, n, err, isIgnored) }()

@@ -38,7 +38,10 @@ type user struct {
 	// activeAt is when something last happened that can need the Store.
 	activeAt time.Duration
 	lastRead time.Duration
-	removing bool // the Store has not made the last removal
+	// listedAt is when List last succeeded, and storeFailedAt when any call of
+	// the Store last failed.
+	listedAt, storeFailedAt time.Duration
+	removing                bool // the Store has not made the last removal
 	// needsStore contains the times in which the account was not in memory for
 	// certain, or was being changed. unread is the current one of the former.
 	needsStore spans
@@ -217,6 +220,7 @@ func (u *user) register(c *client) {
 		u.enable(c)
 	case n < 5 && c.isAlive():
 		u.removing = true
+		d.unregister()
 		u.request(c, el(`<disable xmlns="urn:xmpp:push:0" jid="%s" node="%s"/>`, d.service, d.name),
 			func(err error) {
 				if err == nil || errors.Is(err, push.ErrStore) {
@@ -226,11 +230,15 @@ func (u *user) register(c *client) {
 	case n == 5:
 		u.removeAccount()
 	case n == 6:
-		u.note(u, "%s is deleted in the database", d.name)
-		d.doubt()
-		d.deletedAt = u.now()
-		_, _ = u.db.Remove(context.Background(), u.jid, push.Key{Service: d.service, Node: d.name})
+		d.delete()
 	}
+}
+
+func (d *device) delete() {
+	d.note(d.user, "%s is deleted in the database", d.name)
+	d.unregister()
+	d.deletedAt = d.now()
+	_, _ = d.db.Remove(context.Background(), d.jid, push.Key{Service: d.service, Node: d.name})
 }
 
 func (u *user) enable(c *client) {
@@ -277,7 +285,7 @@ func (u *user) removeAccount() {
 		}
 	}
 	for _, d := range u.devices {
-		d.doubt()
+		d.unregister()
 	}
 	u.removing = true
 	p, host := u.process, u.host
@@ -376,7 +384,7 @@ func (u *user) logIn(c *client) {
 	u.note(u, "%s logs in: available %v, in the room %v, inactive %v",
 		c.name, c.available, c.inRoom, c.inactive)
 	u.activeAt = u.now()
-	u.loggedIn(c)
+	u.loggedIn(c, &old)
 	if u.streamManagement {
 		c.session.ToClient(u.element(el(`<enabled xmlns="urn:xmpp:sm:3"/>`)))
 	}
