@@ -659,12 +659,23 @@ func TestWhyNotificationWaits(t *testing.T) {
 		event push.Event
 		want  string
 	}{
-		"do not disturb": {
+		"do not disturb on the phone": {
+			event: push.SessionPresence{
+				Session:      push.SessionID{Account: juliet, ID: "session of " + juliet},
+				DoNotDisturb: true,
+			},
+			want: "phone: notifications are delayed. The connection phone has the status " +
+				"“do not disturb”, so this server holds back all notifications for phone except " +
+				"calls. Ask the user to change that status, or turn on the setting " +
+				"IgnoreDoNotDisturb.",
+		},
+		"do not disturb on the laptop": {
 			cfg:   push.Config{Policy: push.Policy{DoNotDisturbAllDevices: true}},
 			event: push.SessionPresence{Session: laptop, DoNotDisturb: true},
 			want: "phone: notifications are delayed. The connection laptop has the status " +
-				"“do not disturb”, so this server holds back all notifications except calls. " +
-				"Ask the user to change that status, or turn on the setting IgnoreDoNotDisturb.",
+				"“do not disturb”, so this server holds back all notifications for phone except " +
+				"calls. Ask the user to change that status, or turn off the setting " +
+				"DoNotDisturbAllDevices.",
 		},
 		"Grace": {
 			cfg:   push.Config{Policy: push.Policy{Grace: time.Hour}},

@@ -235,12 +235,18 @@ func (a *accountInfo) whyDelayed(r *push.RegistrationStatus) (why sentence, next
 	for _, s := range a.status.Sessions {
 		isOwn := s.IsBound && s.Bound == r.Key
 		counts := isOwn || a.policy().DoNotDisturbAllDevices && !s.Hibernated
-		if s.DoNotDisturb && counts && !wantsAway && !a.policy().IgnoreDoNotDisturb {
-			v := a.session(s)
-			why.add("The connection %v has the status “do not disturb”, so this server holds "+
-				"back all notifications except calls.", link{cmp.Or(v.Resource, v.ID), v.Link})
+		if !s.DoNotDisturb || !counts || wantsAway || a.policy().IgnoreDoNotDisturb {
+			continue
+		}
+		v := a.session(s)
+		why.add("The connection %v has the status “do not disturb”, so this server holds "+
+			"back all notifications for %v except calls.",
+			link{cmp.Or(v.Resource, v.ID), v.Link}, a.names.of(r.Key))
+		if isOwn {
 			return why, delayWords[doNotDisturb].next
 		}
+		return why, "Ask the user to change that status, " +
+			"or turn off the setting DoNotDisturbAllDevices."
 	}
 	due := late.Due(r)
 	if !due.After(a.now) || due.Sub(r.Since) < lateAfter {

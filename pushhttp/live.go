@@ -274,7 +274,7 @@ func (p *Handler) database(now time.Time) *databaseView {
 	if h := p.cfg.History; h != nil {
 		h.addDatabase(v, now)
 	}
-	if v.State != databaseSlow && (st.Away || st.Fails > 1 || p.off.hasFailed()) {
+	if v.State != databaseSlow && (st.Away || p.off.hasFailed()) {
 		v.State = databaseSilent
 		v.Call = st.Failed
 		v.Since = st.Failing

@@ -51,8 +51,9 @@ var (
 	repeatedWord = word{
 		mark: MarkTold,
 		text: "This server had already decided to notify {device} of this message. " +
-			"The history does not show when. It may have been before a restart.",
-		next: "Look for a row of earlier messages on the user’s page.",
+			"The history does not show when. It may have been before a restart, " +
+			"or the sender may have sent the same message twice.",
+		next: "Look at the earlier messages on the user’s page.",
 	}
 	readHereWord = word{
 		mark: MarkFetched,
