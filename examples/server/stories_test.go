@@ -395,8 +395,9 @@ func newBoard(svc *peer.PushService) *board {
 	return b
 }
 
-// play plays a story with a unique name, and returns its publishes.
-func (b *board) play(t testing.TB, st wireStory, name string, dial func() net.Conn) []string {
+// play plays a story, and returns its publishes.
+func (b *board) play(t testing.TB, st wireStory, dial func() net.Conn) []string {
+	name := st.name
 	s := &stage{
 		t: t, ctx: t.Context(), name: name, dial: dial, service: pushDomain,
 		account: "bob-" + name + "@localhost", sender: "alice-" + name + "@localhost",
@@ -444,7 +445,7 @@ func TestStories(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				seen := newBoard(svc).play(t, st, st.name, func() net.Conn {
+				seen := newBoard(svc).play(t, st, func() net.Conn {
 					return pipe(s.ServeClient)
 				})
 				if !slices.Equal(seen, st.want) {
@@ -455,24 +456,17 @@ func TestStories(t *testing.T) {
 	}
 }
 
-// playedOnProsody limits how often a story is repeated.
-const playedOnProsody = 3
-
 // TestStoriesOnProsody plays the stories on a real Prosody, to check the column
-// for Prosody in the table. They run in real time. So if the machine stalls for
-// a second, two publishes can become one. Stories with another result are
-// therefore repeated.
+// for Prosody in the table.
 func TestStoriesOnProsody(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes half a minute")
 	}
 	t.Parallel()
+	testenv.SecondTry(t, "Prosody merges two publishes if it stalls for a second")
 	var users []string
-	name := func(st wireStory, try int) string { return fmt.Sprint(st.name, "-", try) }
 	for _, st := range wireStories {
-		for try := range playedOnProsody {
-			users = append(users, "alice-"+name(st, try), "bob-"+name(st, try))
-		}
+		users = append(users, "alice-"+st.name, "bob-"+st.name)
 	}
 	p, err := launch.Prosody(pushDomain, "secret", "pw",
 		"smacks_max_ack_delay = 3\nsmacks_hibernation_time = 8\npush_max_hibernation_timeout = 20\npush_max_errors = 3", users...)
@@ -504,14 +498,10 @@ func TestStoriesOnProsody(t *testing.T) {
 				if st.why != "" {
 					want = st.prosody
 				}
-				for try := range playedOnProsody {
-					seen := b.play(t, st, name(st, try), func() net.Conn { return dial(p.Clients) })
-					if slices.Equal(seen, want) {
-						return
-					}
-					t.Logf("try %d: published %q, want %q", try+1, seen, want)
+				seen := b.play(t, st, func() net.Conn { return dial(p.Clients) })
+				if !slices.Equal(seen, want) {
+					t.Errorf("published %q, want %q", seen, want)
 				}
-				t.Error("the publishes never matched the table")
 			})
 		})
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"strings"
+	"slices"
 	"testing"
 
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -22,9 +22,6 @@ type scenario struct {
 	want  map[told]bool
 	// waits contains the stanzas that can wait until the device connects again.
 	waits map[string]bool
-	// lacks is set if the scenario needs an event that the module does not
-	// have.
-	lacks bool
 }
 
 func readVectors(t *testing.T) (list []*scenario) {
@@ -65,7 +62,6 @@ func readVectors(t *testing.T) (list []*scenario) {
 			}
 			continue
 		}
-		s.lacks = s.lacks || l.Type == "push-enable" && l.Session == "" // enabled by an operator
 		s.trace.Write(b)
 		for _, st := range l.stanzas() {
 			s.waits[st.ID] = s.waits[st.ID] || canWait(st.XML)
@@ -86,21 +82,24 @@ func readVectors(t *testing.T) (list []*scenario) {
 // states, presences and elements of XEP-0198.
 var canWait = has("http://jabber.org/protocol/chatstates", "<presence", "urn:xmpp:sm:")
 
-// TestVectors runs the test vectors with Prosody's module. It compares who is
-// notified of what, but not when. The module must agree for the basic rules,
+// TestVectors runs the test vectors of the basic rules with Prosody's module.
+// It compares who is notified of what, but not when. The module must agree,
 // except that it also wakes devices for stanzas that can wait.
 func TestVectors(t *testing.T) {
 	testenv.Slow(t)
 	skipShort(t)
 	needProsody(t)
-	agree := make(map[string]bool)
-	differ, lack := 0, 0
-	for _, s := range readVectors(t) {
-		out, err := drive(s.trace.Bytes())
-		if s.lacks || err != nil && strings.Contains(err.Error(), "driver.lua: unknown type") {
-			lack++
-			continue
+	vectors := readVectors(t)
+	for _, name := range []string{
+		"r01-bind", "r02-ack-delayed", "r03-hibernation", "r04-queued", "r07-offline",
+		"r08-groupchat", "r10-ping", "r12-enabled", "r13-csi",
+	} {
+		i := slices.IndexFunc(vectors, func(s *scenario) bool { return s.name == name })
+		if i < 0 {
+			t.Fatal("there is no vector", name)
 		}
+		s := vectors[i]
+		out, err := drive(s.trace.Bytes())
 		if err != nil {
 			t.Fatal(s.name, err)
 		}
@@ -119,15 +118,8 @@ func TestVectors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if agree[s.name] = maps.Equal(got, s.want); !agree[s.name] {
-			differ++
-		}
-	}
-	t.Logf("Prosody's module agrees in %d scenarios, differs in %d, and does not support the events of %d",
-		len(agree)-differ, differ, lack)
-	for _, basic := range strings.Fields("r01-bind r02-ack-delayed r03-hibernation r04-queued r07-offline r08-groupchat r10-ping r12-enabled r13-csi") {
-		if !agree[basic] {
-			t.Error("Prosody's module does not agree in the basic scenario", basic)
+		if !maps.Equal(got, s.want) {
+			t.Errorf("%s: Prosody's module notifies %v, want %v", name, got, s.want)
 		}
 	}
 }

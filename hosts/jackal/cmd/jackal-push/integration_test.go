@@ -16,12 +16,12 @@ import (
 	"github.com/xmpp-push/push/pushtest"
 )
 
-// TestIntegration runs the integration test of package pushtest, which takes
-// three minutes.
+// TestIntegration runs the integration test of package pushtest.
 func TestIntegration(t *testing.T) {
-	if !testenv.Full {
-		t.Skip("set PUSH_TEST_FULL=1")
+	if testing.Short() {
+		t.Skip("waits for three minutes")
 	}
+	testenv.Slow(t)
 	new(srv).resolve(t) // jackal must not look for the test's domains
 	pushtest.Integration(t, func(_ testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		ts := startWith(t, t.TempDir(), pushjackal.Config{AckRequest: 20 * time.Millisecond},
