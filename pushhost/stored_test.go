@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -99,11 +100,7 @@ var storedCases = map[string]struct {
 	"moved-queue":        {disconnect: true, queue: true, move: true},
 }
 
-func TestWriteSessions(t *testing.T) {
-	to := os.Getenv("PUSH_WRITE_STORED")
-	if to == "" {
-		t.Skip(".ci/stored runs it, in an earlier commit")
-	}
+func writeStoredSessions(t *testing.T, to string) {
 	all := map[string]storedSession{}
 	for name, c := range storedCases {
 		synctest.Test(t, func(t *testing.T) {
@@ -141,18 +138,18 @@ func TestWriteSessions(t *testing.T) {
 // TestStoredSessions continues the sessions that earlier commits have stored.
 // Each must have its ID, presence, nickname, occupant ID and queue.
 func TestStoredSessions(t *testing.T) {
-	for _, commit := range []string{"8d933180", "f853e731", "b6547b12", "b0fdf49f"} {
-		data, err := os.ReadFile("testdata/sessions-" + commit + "/sessions.json")
+	testenv.Samples(t, "sessions", writeStoredSessions, func(t *testing.T, dir string) {
+		data, err := os.ReadFile(filepath.Join(dir, "sessions.json"))
 		require.NoError(t, err)
 		var all map[string]storedSession
 		require.NoError(t, json.Unmarshal(data, &all))
 		require.NotEmpty(t, all)
 		for name, stored := range all {
-			t.Run(commit+"/"+name, func(t *testing.T) {
+			t.Run(name, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { checkStoredSession(t, name, stored) })
 			})
 		}
-	}
+	})
 }
 
 func checkStoredSession(t *testing.T, name string, stored storedSession) {

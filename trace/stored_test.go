@@ -15,11 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
-
-// The script .ci/stored runs TestWriteRecording in earlier commits. So this
-// file may only use what these commits have.
 
 // storedEvents returns an event of every kind. They happen ten seconds apart.
 func storedEvents(t *testing.T) []push.Event {
@@ -67,11 +65,7 @@ func storedEvents(t *testing.T) []push.Event {
 	}
 }
 
-func TestWriteRecording(t *testing.T) {
-	dir := os.Getenv("PUSH_WRITE_STORED")
-	if dir == "" {
-		t.Skip("only for .ci/stored")
-	}
+func writeStoredRecording(t *testing.T, dir string) {
 	synctest.Test(t, func(t *testing.T) {
 		create := func(string) (io.WriteCloser, error) {
 			return os.Create(filepath.Join(dir, "recording.jsonl"))
@@ -106,13 +100,11 @@ func TestWriteRecording(t *testing.T) {
 // TestStoredRecording reads the recordings of earlier commits. Their events
 // must be those that the Engine got, and a replay must agree with that Engine.
 func TestStoredRecording(t *testing.T) {
-	for _, commit := range []string{"f853e731", "b6547b12", "b0fdf49f"} {
-		t.Run(commit, func(t *testing.T) { checkStoredRecording(t, commit) })
-	}
+	testenv.Samples(t, "recording", writeStoredRecording, checkStoredRecording)
 }
 
-func checkStoredRecording(t *testing.T, commit string) {
-	file, err := os.Open("testdata/recording-" + commit + "/recording.jsonl")
+func checkStoredRecording(t *testing.T, dir string) {
+	file, err := os.Open(filepath.Join(dir, "recording.jsonl"))
 	require.NoError(t, err)
 	defer file.Close()
 	replayed := make(map[string]int)

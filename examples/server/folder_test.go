@@ -13,14 +13,9 @@ import (
 
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
-
-// stored lists the folders that earlier commits have written (see .ci/stored).
-var stored = []string{
-	"stored", "stored-59fc106", "stored-32d324e5", "stored-8d933180", "stored-f853e731",
-	"stored-b6547b12", "stored-b0fdf49f",
-}
 
 // folders contains the folders that each commit has written, with the server's
 // flags. One is from a single server, and one from a node with the cluster's
@@ -36,11 +31,7 @@ func folderLogin(user, resource string) peer.Login {
 	}
 }
 
-func TestWriteFolders(t *testing.T) {
-	to := os.Getenv("PUSH_WRITE_STORED")
-	if to == "" {
-		t.Skip(".ci/stored runs it, in an earlier commit")
-	}
+func writeStoredFolders(t *testing.T, to string) {
 	ok := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -93,17 +84,22 @@ func TestWriteFolders(t *testing.T) {
 // preferences, published items, the archive, offline messages and the
 // registration must exist, and the device must be notified.
 func TestStoredFolders(t *testing.T) {
+	testenv.Samples(t, "stored", writeStoredFolders, checkStoredFolders)
+}
+
+func checkStoredFolders(t *testing.T, from string) {
+	t.Parallel()
 	ok := func(t *testing.T, err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	serve := func(from, name string, args []string) {
-		t.Run(filepath.Join(from, name), func(t *testing.T) {
+	for name, args := range folders {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			ok(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", from, name))))
+			ok(t, os.CopyFS(dir, os.DirFS(filepath.Join(from, name))))
 			p := start(t, dir,
 				append([]string{"-user", "juliet:pw", "-user", "romeo:pw"}, args...)...)
 			defer p.end(syscall.SIGTERM)
@@ -148,17 +144,12 @@ func TestStoredFolders(t *testing.T) {
 			}
 		})
 	}
-	for _, from := range stored {
-		for name, args := range folders {
-			serve(from, name, args)
-		}
-	}
 }
 
 // TestStoredRecordings replays the recordings of these servers.
 func TestStoredRecordings(t *testing.T) {
 	files, err := filepath.Glob("testdata/stored*/*.jsonl")
-	if err != nil || len(files) != len(stored)*len(folders) {
+	if err != nil || len(files) == 0 {
 		t.Fatalf("Glob: got recordings %q, error %v", files, err)
 	}
 	for _, name := range files {

@@ -9,17 +9,14 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 var missed = []string{"O Romeo", "wherefore art thou", "Romeo?"}
 
-// TestWriteQueue writes a folder with a hibernated session and its
+// writeStoredQueue writes a folder with a hibernated session and its
 // unacknowledged messages.
-func TestWriteQueue(t *testing.T) {
-	to := os.Getenv("PUSH_WRITE_STORED")
-	if to == "" {
-		t.Skip(".ci/stored runs it, in an earlier commit")
-	}
+func writeStoredQueue(t *testing.T, to string) {
 	ok := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -48,16 +45,13 @@ func TestWriteQueue(t *testing.T) {
 // timed out. The client must receive the unacknowledged messages of that
 // session.
 func TestStoredQueue(t *testing.T) {
-	for _, commit := range []string{"1", "59fc106", "32d324e5", "8d933180", "f853e731", "b6547b12", "b0fdf49f"} {
-		from := "queue-" + commit
-		t.Run(from, func(t *testing.T) { storedQueue(t, from) })
-	}
+	testenv.Samples(t, "queue", writeStoredQueue, checkStoredQueue)
 }
 
-func storedQueue(t *testing.T, from string) {
+func checkStoredQueue(t *testing.T, from string) {
 	t.Parallel()
 	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(filepath.Join("testdata", from, "folder"))); err != nil {
+	if err := os.CopyFS(dir, os.DirFS(filepath.Join(from, "folder"))); err != nil {
 		t.Fatal(err)
 	}
 	p := start(t, dir, "-user", "juliet:pw", "-user", "romeo:pw")

@@ -988,7 +988,7 @@ func TestNameUsedAgainInCluster(t *testing.T) {
 	}
 	t.Parallel()
 	w, dir := &world{t: t}, t.TempDir()
-	w.ok(os.CopyFS(dir, os.DirFS("testdata/stored/streams-1")))
+	w.ok(os.CopyFS(dir, os.DirFS("testdata/stored-ef830c8/streams-1")))
 	args := []string{"-node", "n1", "-quiet", "-user", "romeo:pw"}
 	start(t, dir, args...).end(syscall.SIGTERM)
 	p := start(t, dir, append(args, "-user", "juliet:new")...)

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // asStored returns the account of testdata/accounts-59fc106, before its phone
@@ -63,11 +64,7 @@ func asStored(t *testing.T) (*push.Account, time.Time) {
 	return a, now
 }
 
-func TestWriteAccounts(t *testing.T) {
-	to := os.Getenv("PUSH_WRITE_STORED")
-	if to == "" {
-		t.Skip(".ci/stored runs it, in an earlier commit")
-	}
+func writeStoredAccounts(t *testing.T, to string) {
 	a, _ := asStored(t)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
@@ -78,13 +75,11 @@ func TestWriteAccounts(t *testing.T) {
 // must have the same state as a new account after the same events, and behave
 // in the same way.
 func TestStoredAccounts(t *testing.T) {
-	for _, commit := range []string{"59fc106", "32d324e5", "8d933180", "f853e731", "b6547b12", "b0fdf49f"} {
-		t.Run(commit, func(t *testing.T) { checkStoredAccount(t, commit) })
-	}
+	testenv.Samples(t, "accounts", writeStoredAccounts, checkStoredAccount)
 }
 
-func checkStoredAccount(t *testing.T, commit string) {
-	data, err := os.ReadFile("testdata/accounts-" + commit + "/juliet.bin")
+func checkStoredAccount(t *testing.T, dir string) {
+	data, err := os.ReadFile(filepath.Join(dir, "juliet.bin"))
 	require.NoError(t, err)
 	a, now := asStored(t)
 	b, err := push.RestoreAccount(a.Status(now).Account, nil, data)
@@ -128,4 +123,46 @@ func checkStoredAccount(t *testing.T, commit string) {
 		}
 	}
 	require.Equal(t, []string{"call-end", "once", "resumed", "offline"}, rules)
+}
+
+// TestStoredRequests restores an account whose phone has a pending notification
+// of a subscription request and of an invitation to a room.
+func TestStoredRequests(t *testing.T) {
+	const account = "juliet@example.com"
+	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
+	key := push.Key{Service: "push.example.net", Node: "n1"}
+	phone := push.SessionID{Account: account, ID: "s1"}
+	a := push.NewAccount(account, nil, nil)
+	handle := func(ev push.Event) (d push.Decision) {
+		a.Handle(ev, push.Facts{Now: now}, &d)
+		return d
+	}
+	handle(push.SessionOpen{Session: phone, JID: account + "/phone"})
+	handle(push.PushEnable{Session: phone, Key: key})
+	handle(push.HibernationStart{Session: phone})
+	for _, s := range []struct{ id, xml string }{
+		{"request", `<presence from="romeo@example.net" type="subscribe"/>`},
+		{"invitation", `<message from="nurse@example.net/a">
+			<x xmlns="jabber:x:conference" jid="ball@rooms.example.net"/></message>`},
+	} {
+		st, err := push.ParseStanza(s.id, []byte(s.xml))
+		require.NoError(t, err)
+		d := handle(push.StanzaQueued{Session: phone, Stanza: st})
+		require.True(t, d.Verdicts[0].Notify, s.id)
+	}
+	write := func(t *testing.T, dir string) {
+		data, err := a.MarshalBinary()
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "juliet.bin"), data, 0o644))
+	}
+	testenv.Samples(t, "requests", write, func(t *testing.T, dir string) {
+		data, err := os.ReadFile(filepath.Join(dir, "juliet.bin"))
+		require.NoError(t, err)
+		b, err := push.RestoreAccount(account, nil, data)
+		require.NoError(t, err)
+		var e push.Effects
+		b.Load(a.Registrations(), now, &e)
+		require.Equal(t, a.Status(now), b.Status(now))
+		require.Equal(t, []push.Key{key}, b.Due(now.Add(time.Minute), nil, &e))
+	})
 }

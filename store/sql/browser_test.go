@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/ecdh"
 	"crypto/x509"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -27,10 +26,10 @@ import (
 )
 
 // storedBrowser runs an Engine with the database and the server's key from a
-// folder. It returns a browser, which may already be registered there, and the
+// folder. It returns a browser, which is already registered there, and the
 // messages that the browser's push service receives.
 func storedBrowser(t *testing.T,
-	dir string) (*push.Engine, *webpush.Publisher, *device.Device, <-chan *http.Request) {
+	dir string) (*push.Engine, *device.Device, <-chan *http.Request) {
 	private, err := ecdh.P256().NewPrivateKey(bytes.Repeat([]byte{7}, 32))
 	require.NoError(t, err)
 	received := make(chan *http.Request, 1)
@@ -70,25 +69,7 @@ func storedBrowser(t *testing.T,
 		require.NoError(t, e.Close(context.Background()))
 		require.NoError(t, db.Close())
 	})
-	return e, p, &device.Device{Private: private, Secret: bytes.Repeat([]byte{9}, 16)}, received
-}
-
-func TestWriteBrowser(t *testing.T) {
-	to := os.Getenv("PUSH_WRITE_STORED")
-	if to == "" {
-		t.Skip(".ci/stored runs it, in an earlier commit")
-	}
-	e, p, d, _ := storedBrowser(t, to)
-	session := push.SessionID{Account: "juliet@example.com", ID: "s1"}
-	_, err := e.Handle(t.Context(),
-		push.SessionOpen{Session: session, JID: "juliet@example.com/browser"})
-	require.NoError(t, err)
-	q, err := p.ParseRequest(session, fmt.Appendf(nil,
-		`<iq type="set" id="e1"><push xmlns="p1:push"><notification><type>webpush</type>
-		<id>https://example.com/juliet#%s#%s</id></notification></push></iq>`, d.Public(),
-		d.Auth()))
-	require.NoError(t, err)
-	require.Contains(t, string(q.Answer(t.Context(), e).AppendXML(nil)), `type="result"`)
+	return e, &device.Device{Private: private, Secret: bytes.Repeat([]byte{9}, 16)}, received
 }
 
 // TestStoredBrowser notifies a browser that was registered with version
@@ -96,7 +77,7 @@ func TestWriteBrowser(t *testing.T) {
 func TestStoredBrowser(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/browser-59fc106")))
-	e, _, d, received := storedBrowser(t, dir)
+	e, d, received := storedBrowser(t, dir)
 	st, err := push.ParseStanza(
 		"m1", []byte(`<message from="romeo@example.net" to="juliet@example.com" type="chat"><body>Hi</body></message>`))
 	require.NoError(t, err)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/store/sql"
 )
 
@@ -17,58 +18,56 @@ import (
 // was on the main branch has its own folder, which must be kept
 // (CONTRIBUTING.md).
 func TestStoredTables(t *testing.T) {
-	for folder, want := range map[string][]push.Registration{
-		"tables-1":        tables1(),
-		"tables-2":        append(tables1(), tables2()...),
-		"tables-b6547b12": append(tables1(), tables2()...),
-		"tables-b0fdf49f": append(tables1(), tables2()...),
-	} {
-		t.Run(folder, func(t *testing.T) {
-			backends(t, func(t *testing.T, d database) {
-				d.fill(t, filepath.Join("testdata", folder))
-				s := d.open(t, &sqlstore.Options{
-					Keys: keyring("k1", "k1"), CacheSize: -1,
-					Corrupt: func(err *sqlstore.CorruptError) { t.Error(err) },
-				})
-				for _, sealed := range []string{"", "sealed-"} {
-					accounts := make(map[string][]push.Registration)
-					for _, r := range want {
-						r.Account = sealed + r.Account
-						accounts[r.Account] = append(accounts[r.Account], r)
-					}
-					for account, want := range accounts {
-						got := mustList(t, s, account)
-						if len(got) != len(want) {
-							t.Errorf("%s has %d registrations, want %d", account, len(got),
-								len(want))
-							continue
-						}
-						order := func(a, b push.Registration) int { return a.Key.Compare(b.Key) }
-						slices.SortFunc(got, order)
-						slices.SortFunc(want, order)
-						for i := range want {
-							if !reflect.DeepEqual(got[i], want[i]) {
-								t.Errorf("got  %+v\nwant %+v", got[i], want[i])
-							}
-						}
-					}
-				}
-				if folder == "tables-1" {
-					return // this version did not store pending notifications
-				}
-				var kept []push.Kept
-				for k, err := range s.Kept(ctx) {
-					if err != nil {
-						t.Fatal(err)
-					}
-					kept = append(kept, k)
-				}
-				if want := []push.Kept{kept2()}; !reflect.DeepEqual(kept, want) {
-					t.Errorf("Kept returned %q, want %q", kept, want)
-				}
+	testenv.Samples(t, "tables", writeStoredTables, func(t *testing.T, dir string) {
+		isVersion1 := filepath.Base(dir) == "tables-1"
+		want := tables1()
+		if !isVersion1 {
+			want = append(want, tables2()...)
+		}
+		backends(t, func(t *testing.T, d database) {
+			d.fill(t, dir)
+			s := d.open(t, &sqlstore.Options{
+				Keys: keyring("k1", "k1"), CacheSize: -1,
+				Corrupt: func(err *sqlstore.CorruptError) { t.Error(err) },
 			})
+			for _, sealed := range []string{"", "sealed-"} {
+				accounts := make(map[string][]push.Registration)
+				for _, r := range want {
+					r.Account = sealed + r.Account
+					accounts[r.Account] = append(accounts[r.Account], r)
+				}
+				for account, want := range accounts {
+					got := mustList(t, s, account)
+					if len(got) != len(want) {
+						t.Errorf("%s has %d registrations, want %d", account, len(got),
+							len(want))
+						continue
+					}
+					order := func(a, b push.Registration) int { return a.Key.Compare(b.Key) }
+					slices.SortFunc(got, order)
+					slices.SortFunc(want, order)
+					for i := range want {
+						if !reflect.DeepEqual(got[i], want[i]) {
+							t.Errorf("got  %+v\nwant %+v", got[i], want[i])
+						}
+					}
+				}
+			}
+			if isVersion1 {
+				return // this version did not store pending notifications
+			}
+			var kept []push.Kept
+			for k, err := range s.Kept(ctx) {
+				if err != nil {
+					t.Fatal(err)
+				}
+				kept = append(kept, k)
+			}
+			if want := []push.Kept{kept2()}; !reflect.DeepEqual(kept, want) {
+				t.Errorf("Kept returned %q, want %q", kept, want)
+			}
 		})
-	}
+	})
 }
 
 // fill copies the stored data of a folder into an empty database.

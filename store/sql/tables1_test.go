@@ -1,13 +1,10 @@
 package sqlstore_test
 
 import (
-	"testing"
 	"time"
 
 	"github.com/xmpp-push/push"
 )
-
-func TestWriteTables1(t *testing.T) { writeTables(t, tables1(), nil) }
 
 // tables1 returns the content of testdata/tables-1. It contains every field
 // that a registration had then, with unusual values.

@@ -2,20 +2,11 @@ package sqlstore_test
 
 import (
 	"bytes"
-	"testing"
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/wishes"
 )
-
-func TestWriteTables2(t *testing.T) {
-	writeTables(t, append(tables1(), tables2()...), func(s *sqlstore.Store) error {
-		k := kept2()
-		return s.Keep(ctx, k.Account, k.State)
-	})
-}
 
 // tables2 returns the further content of testdata/tables-2: settings that
 // clients requested, and the time since when publishes have failed.

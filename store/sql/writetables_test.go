@@ -1,23 +1,16 @@
 package sqlstore_test
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 )
 
-// writeTables writes the data of a version of the tables, if .ci/stored has
-// started the test for that. It writes an SQLite file and a dump of PostgreSQL.
-// Half of the accounts are encrypted.
-func writeTables(t *testing.T, rs []push.Registration, more func(*sqlstore.Store) error) {
-	to := os.Getenv("PUSH_WRITE_STORED")
-	if to == "" {
-		t.Skip(".ci/stored runs it, in an earlier commit")
-	}
+// writeStoredTables writes an SQLite file and a dump of PostgreSQL. Half of the
+// accounts are encrypted.
+func writeStoredTables(t *testing.T, to string) {
 	backends(t, func(t *testing.T, d database) {
 		d.prefix = "push_"
 		if d.serverOrNil == nil {
@@ -32,7 +25,7 @@ func writeTables(t *testing.T, rs []push.Registration, more func(*sqlstore.Store
 			if err != nil {
 				t.Fatal(err)
 			}
-			for _, r := range rs {
+			for _, r := range append(tables1(), tables2()...) {
 				if i == 1 {
 					r.Account = "sealed-" + r.Account
 				}
@@ -40,10 +33,9 @@ func writeTables(t *testing.T, rs []push.Registration, more func(*sqlstore.Store
 					t.Fatal(err)
 				}
 			}
-			if more != nil {
-				if err := more(s); err != nil {
-					t.Fatal(err)
-				}
+			k := kept2()
+			if err := s.Keep(ctx, k.Account, k.State); err != nil {
+				t.Fatal(err)
 			}
 		}
 		if err := db.Close(); err != nil {

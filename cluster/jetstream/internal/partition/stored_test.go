@@ -12,11 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
-
-// The script .ci/stored runs TestWriteLog in earlier commits. So this file may
-// only use what these commits have.
 
 const storedJuliet = "juliet@example.com"
 
@@ -125,11 +123,7 @@ func storedState() *State {
 
 func storedBatchFile(i int) string { return "batch-" + string(rune('1'+i)) + ".bin" }
 
-func TestWriteLog(t *testing.T) {
-	dir := os.Getenv("PUSH_WRITE_STORED")
-	if dir == "" {
-		t.Skip("only for .ci/stored")
-	}
+func writeStoredLog(t *testing.T, dir string) {
 	write := func(name string, data []byte) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), data, 0o644))
 	}
@@ -144,17 +138,15 @@ func TestWriteLog(t *testing.T) {
 
 // TestStored opens the data of earlier commits.
 func TestStored(t *testing.T) {
-	for _, commit := range []string{"f853e731", "b6547b12", "b0fdf49f"} {
-		t.Run(commit, func(t *testing.T) {
-			read := func(name string) []byte {
-				data, err := os.ReadFile(filepath.Join("testdata", "log-"+commit, name))
-				require.NoError(t, err)
-				return data
-			}
-			checkStoredLog(t, read)
-			checkStoredSnapshot(t, read("snapshot.bin"))
-		})
-	}
+	testenv.Samples(t, "log", writeStoredLog, func(t *testing.T, dir string) {
+		read := func(name string) []byte {
+			data, err := os.ReadFile(filepath.Join(dir, name))
+			require.NoError(t, err)
+			return data
+		}
+		checkStoredLog(t, read)
+		checkStoredSnapshot(t, read("snapshot.bin"))
+	})
 }
 
 func checkStoredLog(t *testing.T, read func(name string) []byte) {

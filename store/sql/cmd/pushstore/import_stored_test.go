@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/store/sql"
 )
 
@@ -19,13 +20,7 @@ end</value></field></x><encrypt xmlns='tigase:push:encrypt:0' alg='aes-128-gcm'>
 Zoë@example.com/phone , PUSH.example.net , , , , 2026-01-02T03:04:05.678+01:00 ,
 `
 
-// TestWriteImport writes the data for TestStoredImport. .ci/stored runs it in
-// an earlier commit.
-func TestWriteImport(t *testing.T) {
-	dir := os.Getenv("PUSH_WRITE_STORED")
-	if dir == "" {
-		t.Skip("PUSH_WRITE_STORED is not set")
-	}
+func writeStoredImport(t *testing.T, dir string) {
 	database := filepath.Join(dir, "push.db")
 	must(t, "-database", database, "migrate")
 	must(t, "-database", database, "import", "-write", write(t, dir+"/push.csv", exported))
@@ -34,14 +29,12 @@ func TestWriteImport(t *testing.T) {
 // TestStoredImport checks that a file gives the same registrations as it did in
 // earlier commits.
 func TestStoredImport(t *testing.T) {
-	for _, commit := range []string{"f853e731", "b6547b12", "b0fdf49f"} {
-		t.Run(commit, func(t *testing.T) { checkStoredImport(t, commit) })
-	}
+	testenv.Samples(t, "import", writeStoredImport, checkStoredImport)
 }
 
-func checkStoredImport(t *testing.T, commit string) {
+func checkStoredImport(t *testing.T, from string) {
 	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/import-"+commit)))
+	require.NoError(t, os.CopyFS(dir, os.DirFS(from)))
 	then := store(t, dir+"/push.db")
 	now := store(t, dir+"/new.db")
 	must(t, "-database", dir+"/new.db", "import", "-write", dir+"/push.csv")
