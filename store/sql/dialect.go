@@ -190,7 +190,8 @@ func isTransient(err error) bool {
 			return !maybeCommitted(err)
 		}
 	}
-	text := err.Error()                         // this package imports no driver, and so not its errors
+	// This package imports no driver, so it knows their errors only by text.
+	text := err.Error()
 	if strings.HasSuffix(text, "conn closed") { // pgconn.ErrConnClosed
 		return !maybeCommitted(err)
 	}
