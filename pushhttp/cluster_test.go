@@ -163,7 +163,7 @@ func TestAccountTakenOver(t *testing.T) {
 		require.NoError(t, err)
 		s.pages = p
 		assert.Contains(t, s.says("account?jid=romeo@example.com"),
-			"Nothing has happened at this node since 00:00")
+			"No message has been seen at this node since 00:00")
 		o := &operator{t: t, s: s}
 		assert.Contains(t, plain(o.lookUp("romeo 00:01").body),
 			"No message, call or wake-up was seen at this node around that time.")

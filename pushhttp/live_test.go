@@ -151,9 +151,11 @@ func TestDatabaseRefusesWrites(t *testing.T) {
 		}
 		enable()
 		enable()
-		time.Sleep(5 * time.Minute)
+		time.Sleep(4 * time.Minute)
+		assert.Contains(t, s.says(""), "The database has not answered since 00:00")
+		time.Sleep(time.Hour) // without calls, nobody knows whether it answers
 		page := s.says("")
-		assert.Contains(t, page, "The database has not answered since 00:00")
+		assert.Contains(t, page, "The last change of the database has failed at 00:00")
 		assert.NotContains(t, page, "All is well")
 		full.Store(false)
 		enable()
