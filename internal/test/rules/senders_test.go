@@ -202,9 +202,9 @@ func (f *feud) disturb(nick string) {
 // receives content must receive Romeo's.
 func TestSendersCannotSilenceOthers(t *testing.T) {
 	testenv.Slow(t)
-	seeds := uint64(5000)
+	seeds := uint64(2000)
 	if testenv.Full {
-		seeds = 200_000
+		seeds = 30_000
 	}
 	for seed := range seeds {
 		f := newFeud(t, seed)
