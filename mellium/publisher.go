@@ -7,6 +7,7 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"mellium.im/xmlstream"
@@ -36,9 +37,10 @@ var errEnded = errors.New("the session has ended")
 // reconnects can use a push.PublisherFunc that calls the Publisher of the
 // current session.
 //
-// Publish returns when ctx is done. If there was no reply, a goroutine started
-// by Publish can outlive the call by a tenth of a second, or longer if the
-// connection does not accept the stanza.
+// Publish returns when ctx is done, or a tenth of a second later if the session
+// is being closed. If there was no reply, a goroutine started by Publish can
+// outlive the call by a tenth of a second, or longer if the connection accepts
+// no data.
 type Publisher struct {
 	// Session sends publishes and receives replies. Required.
 	Session *xmpp.Session
@@ -70,7 +72,7 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	if ctx.Err() != nil {
 		return noReply(ctx.Err())
 	}
-	if p.hasEnded() {
+	if p.hasEnded(ctx) {
 		return notReached(errEnded)
 	}
 	if n.IsPush2() {
@@ -81,8 +83,26 @@ func (p Publisher) Publish(ctx context.Context, n *push.Notification) error {
 
 // hasEnded reports whether either side has closed its stream. mellium still
 // writes stanzas then, and reports no error (session.go, send).
-func (p Publisher) hasEnded() bool {
-	return p.Session.State()&(xmpp.InputStreamClosed|xmpp.OutputStreamClosed) != 0
+//
+// Session.State blocks while mellium writes the end of the stream to a peer
+// that does not read (session.go, Close and sendError). So if State still
+// blocks shortly after ctx is done, the session counts as ended.
+func (p Publisher) hasEnded(ctx context.Context) bool {
+	result := make(chan bool, 1)
+	go func() {
+		result <- p.Session.State()&(xmpp.InputStreamClosed|xmpp.OutputStreamClosed) != 0
+	}()
+	select {
+	case ended := <-result:
+		return ended
+	case <-ctx.Done():
+	}
+	select {
+	case ended := <-result:
+		return ended
+	case <-time.After(100 * time.Millisecond):
+		return true
+	}
 }
 
 // sender returns the address in the attribute "from" of publishes.
@@ -148,12 +168,13 @@ func (p Publisher) publishMessages(
 		}
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Settle, 2*time.Second))
+	settle, cancel := context.WithTimeout(ctx, cmp.Or(p.Settle, 2*time.Second))
 	defer cancel()
+	hasEnded := sync.OnceValue(func() bool { return p.hasEnded(ctx) })
 	var accepted []push.Carried
 	var first error
 	for i, x := range sent {
-		err := p.awaitError(ctx, x)
+		err := x.awaitError(settle, hasEnded)
 		if err == nil {
 			accepted = append(accepted, parts[i].Carried...)
 		} else if first == nil {
@@ -167,8 +188,9 @@ func (p Publisher) publishMessages(
 }
 
 // awaitError waits for the error reply to a message until ctx is done. It
-// returns nil if the message counts as accepted.
-func (p Publisher) awaitError(ctx context.Context, x *exchange) error {
+// returns nil if the message counts as accepted. hasEnded reports whether the
+// session has ended.
+func (x *exchange) awaitError(ctx context.Context, hasEnded func() bool) error {
 	select {
 	case <-x.done:
 	case <-ctx.Done():
@@ -178,7 +200,7 @@ func (p Publisher) awaitError(ctx context.Context, x *exchange) error {
 		return x.err
 	case !x.stanza.isRead():
 		return noReply(ctx.Err())
-	case p.hasEnded(): // an error reply could not have arrived
+	case hasEnded(): // an error reply could not have arrived
 		return noReply(errEnded)
 	}
 	return nil

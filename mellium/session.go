@@ -31,7 +31,7 @@ import (
 // Stream directly. A Session is safe for simultaneous use.
 //
 // All elements pass one queue, so an answer never overtakes a stanza that was
-// sent before it.
+// sent before it. Over WebSocket, each element is a message of its own.
 //
 // A server with stream management (XEP-0198) sets Received and Reply, to count
 // and keep stanzas. When the connection is lost, it calls Push.Disconnected and
@@ -147,8 +147,16 @@ func (s *Session) write() {
 
 // writeBatch writes elements to the stream.
 func (s *Session) writeBatch(batch []pushhost.Tokens) error {
-	w := s.Stream.TokenWriter()
-	for _, e := range batch {
+	if s.isWebSocket() {
+		return s.writeFrames(batch)
+	}
+	return writeElements(s.Stream, batch...)
+}
+
+// writeElements writes elements to a stream with as few writes as possible.
+func writeElements(to *xmpp.Session, elements ...pushhost.Tokens) error {
+	w := to.TokenWriter()
+	for _, e := range elements {
 		for _, t := range e {
 			// The encoder of mellium changes attributes in place.
 			if err := w.EncodeToken(xml.CopyToken(t)); err != nil {
@@ -214,13 +222,6 @@ func (s *Session) Serve(h xmpp.Handler) error {
 	s.Send(streamErr.TokenReader())
 	return err
 }
-
-// closeWebSocket is the name of the element that ends a stream over WebSocket
-// (RFC 7395 §3.6).
-var closeWebSocket = xml.Name{Space: "urn:ietf:params:xml:ns:xmpp-framing", Local: "close"}
-
-// isWebSocket reports whether the stream uses the framing of RFC 7395.
-func (s *Session) isWebSocket() bool { return s.Stream.In().Name.Space == closeWebSocket.Space }
 
 // read handles the client's elements. It returns io.EOF if the client or the
 // handler ends the stream.

@@ -214,6 +214,18 @@ func TestStreamErrors(t *testing.T) {
 	}
 }
 
+// bind is a client's request to bind a resource.
+const bind = `<iq xmlns="jabber:client" type="set" id="b">` +
+	`<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"/></iq>`
+
+// bindTo configures a stream that gives its client the address j.
+func bindTo(j jid.JID) func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+	feature := xmpp.BindCustom(func(jid.JID, string) (jid.JID, error) { return j, nil })
+	return func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
+		return xmpp.StreamConfig{Features: []xmpp.StreamFeature{feature}}
+	}
+}
+
 // TestEndOfStream lets a client leave with an unread message, over each of
 // mellium's transports. Only a lost connection notifies its device.
 func TestEndOfStream(t *testing.T) {
@@ -244,18 +256,13 @@ func TestEndOfStream(t *testing.T) {
 			s.Push.FromClient(pushhost.XML(`<iq type="set" id="e">` +
 				`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="n"/></iq>`))
 
-			const bind = `<iq xmlns="jabber:client" type="set" id="b">` +
-				`<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"/></iq>`
 			var output strings.Builder
 			conn := struct {
 				io.Reader
 				io.Writer
 			}{strings.NewReader(tt.open + bind + tt.end), &output}
 			s.Stream, err = xmpp.ReceiveSession(t.Context(), conn, xmpp.Secure|xmpp.Authn,
-				tt.negotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
-					return xmpp.StreamConfig{Features: []xmpp.StreamFeature{xmpp.BindCustom(
-						func(jid.JID, string) (jid.JID, error) { return s.JID, nil })}}
-				}))
+				tt.negotiator(bindTo(s.JID)))
 			require.NoError(t, err)
 			message := tokens(`<message xmlns="jabber:client" from="romeo@example.net" ` +
 				`to="juliet@example.com" type="chat" id="m"><body>hi</body></message>`)
@@ -285,6 +292,68 @@ func TestPublishOnEndedSession(t *testing.T) {
 		assert.ErrorIs(t, p.Publish(t.Context(), n), push.ErrNotReached)
 		time.Sleep(time.Second) // until the Publisher's goroutines have ended
 	})
+}
+
+// TestPublishWhileCloseIsStuck closes a session whose peer has stopped reading.
+// The test uses real time, because mellium waits for a mutex.
+func TestPublishWhileCloseIsStuck(t *testing.T) {
+	s, far := newSession(t)
+	p := mellium.Publisher{Session: s.Stream, Host: "example.com", Settle: time.Hour}
+	n := &push.Notification{Key: push.Key{Service: "push.example.net", Node: push.Push2Node}}
+	results := make(chan error, 2)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	publish := func() { results <- p.Publish(ctx, n) }
+
+	go publish() // is sent before Close, and waits for an error
+	require.NoError(t, xml.NewDecoder(far).Decode(new(struct{})))
+	go s.Stream.Close()
+	_, err := far.Read(make([]byte, 1))
+	require.NoError(t, err)
+	go publish()
+	time.AfterFunc(50*time.Millisecond, cancel)
+	for range 2 {
+		select {
+		case err := <-results:
+			assert.Error(t, err)
+		case <-time.After(20 * time.Second):
+			require.FailNow(t, "Publish does not return, although its context is done")
+		}
+	}
+}
+
+// frames records each write, which a WebSocket would send as one message.
+type frames []string
+
+func (f *frames) Write(b []byte) (int, error) {
+	*f = append(*f, string(b))
+	return len(b), nil
+}
+
+// TestOneStanzaPerFrame queues short stanzas, and stanzas that exceed the
+// buffer of mellium's encoder.
+func TestOneStanzaPerFrame(t *testing.T) {
+	const framing = `xmlns="urn:ietf:params:xml:ns:xmpp-framing"`
+	var got frames
+	conn := struct {
+		io.Reader
+		io.Writer
+	}{strings.NewReader(`<open ` + framing + ` version="1.0"/>` + bind + `<close ` + framing + `/>`), &got}
+	s := &mellium.Session{JID: jid.MustParse("juliet@example.com/web")}
+	var err error
+	s.Stream, err = xmpp.ReceiveSession(t.Context(), conn, xmpp.Secure|xmpp.Authn,
+		websocket.Negotiator(bindTo(s.JID)))
+	require.NoError(t, err)
+
+	got = nil
+	var want frames
+	for i, size := range []int{1, 1, 1, 5000, 1, 20_000, 1} {
+		rest := fmt.Sprintf(`id="%d"><body>%s</body></message>`, i, strings.Repeat("x", size))
+		require.NoError(t, s.Send(tokens(`<message `+rest).TokenReader()))
+		want = append(want, `<message xmlns="jabber:client" `+rest)
+	}
+	require.NoError(t, s.Serve(nil))
+	assert.Equal(t, append(want, `<close `+framing+`></close>`), got)
 }
 
 func TestSendRefusesPartOfAnElement(t *testing.T) {
