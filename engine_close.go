@@ -56,7 +56,7 @@ func (e *Engine) Close(ctx context.Context) error {
 		e.selectHistories() // for the error
 	}
 	e.closed.Store(true)
-	unclaim(e.keeper, weak.Make(e))
+	unclaim(e.cfg.Host, weak.Make(e))
 	e.dispatcher.stop(ctx)
 	e.eachShard(func(s *shard) { stopTimer(s.timer) })
 	stopTimer(e.restoring.timer)

@@ -3,15 +3,10 @@ package push
 import (
 	"cmp"
 	"context"
-	"errors"
 	"hash/maphash"
-	"reflect"
-	"runtime"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
-	"weak"
 
 	"github.com/xmpp-push/push/internal/line"
 )
@@ -114,6 +109,9 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 	if snap.justChecked || state == nil && !snap.exists || !e.mayKeep(en) {
 		snap.isDue = false
 		return nil
+	}
+	if state != nil {
+		state = appendSnapshotHost(state, e.cfg.Host)
 	}
 	if !snap.exists && !e.restoring.complete.Load() {
 		e.restoring.replaced.Add(1)
@@ -393,19 +391,20 @@ func (e *Engine) restoreAll() {
 	}
 }
 
-// restoreUnseen restores the accounts that are not in seen, and adds them to
-// it. The argument limit is the time for each snapshot.
+// restoreUnseen restores the Engine's accounts that are not in seen, and adds
+// them to it. The argument limit is the time for each snapshot.
 func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error {
 	ctx, cancel := context.WithCancel(e.ctx)
 	defer cancel()
 	timer := time.AfterFunc(limit, cancel)
 	defer timer.Stop()
+	logged := make(map[string]bool)
 	for k, err := range e.keeper.Kept(ctx) {
 		if err != nil {
 			return err
 		}
 		timer.Reset(limit)
-		if !seen[k.Account] {
+		if !seen[k.Account] && e.ownsSnapshot(k, logged) {
 			seen[k.Account] = true
 			e.restoreOne(k)
 		}
@@ -461,55 +460,5 @@ func (a *Account) adopt(old *Account, now time.Time, eff *Effects) {
 			r.pace.waiting = mergeBatches(o.pace.waiting, r.pace.waiting, a.policy)
 			r.pace.schedule(toInstant(now), 0)
 		}
-	}
-}
-
-// This part makes sure that only one Engine of a process uses a Keeper.
-
-// keeperClaims contains the Engine that uses each Keeper of this process. The
-// pointers are weak, so that an Engine that was not closed can still be garbage
-// collected.
-var keeperClaims = struct {
-	sync.Mutex
-	of map[Keeper]weak.Pointer[Engine]
-}{of: make(map[Keeper]weak.Pointer[Engine])}
-
-// errClaimed is returned by New if another open Engine uses the Keeper.
-var errClaimed = errors.New("push: Config.Store is a Keeper that another open Engine uses, " +
-	"and both would send the stored notifications; close that Engine first, or give each " +
-	"Engine its own Store, or one that is not a Keeper: struct{ push.Store }{store}")
-
-// claim reserves the Keeper for e, if there is one. It returns an error if
-// another open Engine uses the Keeper, because both would send the stored
-// notifications and overwrite each other's snapshots.
-//
-// claim cannot detect Engines of other processes. If several processes share a
-// database, the operator must separate them, for example with the field Owner
-// of sqlstore's Options.
-func (e *Engine) claim() error {
-	k := e.keeper
-	if k == nil || !reflect.ValueOf(k).Comparable() {
-		return nil
-	}
-	keeperClaims.Lock()
-	defer keeperClaims.Unlock()
-	if keeperClaims.of[k].Value() != nil {
-		return errClaimed
-	}
-	own := weak.Make(e)
-	keeperClaims.of[k] = own
-	runtime.AddCleanup(e, func(own weak.Pointer[Engine]) { unclaim(k, own) }, own)
-	return nil
-}
-
-// unclaim releases the Keeper k if it is reserved for the Engine own.
-func unclaim(k Keeper, own weak.Pointer[Engine]) {
-	if !reflect.ValueOf(k).Comparable() {
-		return
-	}
-	keeperClaims.Lock()
-	defer keeperClaims.Unlock()
-	if keeperClaims.of[k] == own {
-		delete(keeperClaims.of, k)
 	}
 }

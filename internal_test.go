@@ -920,3 +920,18 @@ func TestCodecErrors(t *testing.T) {
 	c := codec{b: append([]byte{2}, make([]byte, 21)...), reading: true}
 	expect(t, "c.count(0, 11)", c.count(0, 11), 2)
 }
+
+// FuzzSnapshotHost reads the Host of any data, and of a snapshot that has one.
+func FuzzSnapshotHost(f *testing.F) {
+	f.Add("example.com")
+	f.Add("\x01\x00\x00\x00\x00\x7f\x02a") // a section that ends too early
+	f.Fuzz(func(t *testing.T, text string) {
+		snapshotHost([]byte(text)) // must not panic
+
+		data, _ := OpenAccount(testAccount, nil).MarshalBinary()
+		data = appendSnapshotHost(data, text)
+		expect(t, "snapshotHost", snapshotHost(data), text)
+		_, err := RestoreAccount(testAccount, nil, data)
+		expect(t, "the error of RestoreAccount", err, nil)
+	})
+}

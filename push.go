@@ -141,9 +141,9 @@ type Config struct {
 	// Publisher sends notifications to push services.
 	Publisher Publisher
 	// Store stores the registrations. If nil, they are kept in memory and lost
-	// in a restart. Only one Engine at a time may use a Store that is a
-	// [Keeper]. If another Engine of this process uses it, close that Engine
-	// first. Otherwise New returns an error.
+	// in a restart. Engines with different Hosts can share a Store. If the
+	// Store is a [Keeper], and an Engine of this process uses it with the same
+	// Host, close that Engine first. Otherwise New returns an error.
 	Store Store
 	// Policy adjusts the rules. If zero, the defaults are used.
 	Policy Policy

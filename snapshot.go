@@ -53,8 +53,8 @@ type section struct {
 	code func(c *codec, a *Account)
 }
 
-// sections are sorted by tag. Tags are below 128. The tag of a removed section
-// must not be reused.
+// sections are sorted by tag. Tags are below hostTag. The tag of a removed
+// section must not be reused.
 var sections = []section{
 	{2, codeHead},
 	{4, codeHashKey},
@@ -183,6 +183,36 @@ func readSection(c *codec, a *Account, tag uint64, content []byte) {
 	if c.err == nil {
 		c.b = rest
 	}
+}
+
+// hostTag is the tag of the last section, in which an Engine stores its
+// Config.Host. That is no property of the account, so RestoreAccount skips it.
+const hostTag = 127
+
+// headerSize is the size of a snapshot's version and checksum.
+const headerSize = 5
+
+// appendSnapshotHost adds the section hostTag to a snapshot.
+func appendSnapshotHost(data []byte, host string) []byte {
+	c := &codec{b: append(data, hostTag)}
+	c.string(&host)
+	binary.LittleEndian.PutUint32(c.b[1:], crc32.Checksum(c.b[headerSize:], castagnoli))
+	return c.b
+}
+
+// snapshotHost returns the content of a snapshot's section hostTag. It returns
+// "" if it does not find that section.
+func snapshotHost(data []byte) string {
+	c := &codec{b: data, reading: true}
+	c.take(headerSize)
+	for len(c.b) > 0 {
+		tag := c.uint(0, math.MaxUint64)
+		content := c.take(c.count(0, 1))
+		if tag == hostTag && c.err == nil {
+			return string(content)
+		}
+	}
+	return ""
 }
 
 // codeHead codes the account's name and counters, and the base time. All later
