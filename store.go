@@ -41,15 +41,39 @@ func (c *RegistrationCounts) Add(h Health) {
 
 // Store stores registrations. An Engine calls it from many goroutines, but
 // makes only one call for an account at a time. Other processes may change the
-// same data at any time.
+// same data at any time. So each change must be atomic, and each call must see
+// all changes that the Store has confirmed before. Do not read from a replica
+// that can be behind, because a removed device would be notified again.
 //
 // A method may block until ctx is done. The Engine does not wait longer than
 // Config.StoreTimeout. If a method returns an error, either nothing was
 // changed, or the change was being committed and may have been made. It is safe
-// to repeat the call.
+// to repeat the call. If a method fails because ctx is done, its error wraps
+// ctx.Err(). If ctx was done before the call, a method that fails has made no
+// change that it does not report.
 //
 // Implementations must copy arguments that they keep. The caller may modify
-// returned values.
+// returned values. Wishes are never modified, and need not be copied.
+//
+// A Store returns each field of a [Registration] as it was stored:
+//
+//   - Strings can have any character of XML, and are compared byte by byte.
+//   - Account and Service need room for 512 bytes each, Node and Client for
+//     1,040 each, and Health.Cause for 81.
+//   - Options need room for a form of [MaxFormBytes], and keep their order. Nil
+//     Options differ from empty ones, which are published as an empty form. Nil
+//     and empty Values are the same.
+//   - Wishes need room for wishes.MaxWishesBytes. Encode them with their method
+//     MarshalBinary, because JSON omits their secrets. Nil and empty Wishes are
+//     the same.
+//   - Counters need the range of an int32.
+//   - Times need microseconds, and the years up to 2200. They may lose their
+//     zone. The zero time stays zero.
+//
+// Enable must either store a longer value whole, or return an error that wraps
+// [ErrUnstorable]. The function pushtest.Store tests these rules, and this page
+// shows how to meet them:
+// https://github.com/xmpp-push/push/blob/main/docs/stores.md
 //
 // A Store can have optional abilities: [Keeper], [Reviver], [DisabledLister]
 // and the method
@@ -94,9 +118,12 @@ type Store interface {
 	// that List therefore omits. It is not an error if there are no such
 	// registrations. If Remove fails after it has removed some registrations,
 	// it returns their keys together with the error.
+	//
+	// k.Node can be "\x00", which names only the registration without a node.
 	Remove(ctx context.Context, account string, k Key) (removed []Key, err error)
 	// Update applies u to the Health of one registration. It returns
-	// ErrNotRegistered if the registration does not exist.
+	// ErrNotRegistered if the registration does not exist. It is not an error
+	// if u changes nothing.
 	Update(ctx context.Context, account string, k Key, u Update) error
 }
 
@@ -141,14 +168,16 @@ func cacheOf(s Store) func(account string) ([]Registration, bool) {
 
 // Keeper is an optional ability of a Store. It stores pending notifications
 // when an Engine is closed or its process is killed, and returns them to the
-// next Engine. The Engine calls its methods by the same rules as those of a
-// Store.
+// next Engine. The rules of [Store] for calls, errors, copies and the names of
+// accounts apply to its methods too.
 //
-// Only one Engine may use a Keeper at a time, because two Engines would both
-// send the stored notifications. The function New returns an error if another
-// Engine in the same process uses the Keeper. If several processes share a
-// database, each process must get back only the state that it stored itself.
-// Package sqlstore has Options.Owner for that.
+// Engines with different values of Config.Host can share a Keeper. The state
+// names its Host, and an Engine leaves the state of other domains alone.
+//
+// For each Host, only one Engine may use a Keeper at a time, because two would
+// both send the stored notifications. Within a process, New checks that. If
+// several processes with one Host share a database, each must get back only the
+// state that it stored itself. Package sqlstore has Options.Owner for that.
 type Keeper interface {
 	// Keep replaces the stored state of an account. It must be durable when
 	// Keep returns. If state is nil, Keep deletes the stored state. It is not
@@ -156,12 +185,16 @@ type Keeper interface {
 	//
 	// The state is an encoded Account. It can contain the text of messages if
 	// the policy lets push services see it. A Store that encrypts registrations
-	// should encrypt it too. When the Store removes all registrations of an
-	// account, it also deletes the account's state.
+	// should encrypt it too. The state can contain any bytes, and needs room
+	// for 1 MiB. Keep must store a longer state whole, or return an error.
+	//
+	// If Store.Remove is called with a Key that has no Service, it deletes the
+	// account's state too, even if there is no registration. Any other call of
+	// Remove leaves the state, even if it removes the last registration.
 	Keep(ctx context.Context, account string, state []byte) error
 	// Kept returns the stored state of each account once, in any order. The
-	// iteration ends after the first error. Keep may be called during the
-	// iteration, even for the account just returned.
+	// iteration ends after the first error, or when the caller stops it. Keep
+	// may be called during the iteration, even for the account just returned.
 	Kept(ctx context.Context) iter.Seq2[Kept, error]
 }
 

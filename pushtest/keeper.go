@@ -3,6 +3,7 @@ package pushtest
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -26,6 +27,7 @@ func Keeper(t *testing.T, newKeeper func(t *testing.T) push.Keeper) {
 	}{
 		{"stored state is returned", keptComesBack},
 		{"any bytes and account names are stored", keptVerbatim},
+		{"the longest accounts are kept", keptLongAccounts},
 		{"a later state replaces the earlier one", keptReplaced},
 		{"nil deletes the state", keptForgotten},
 		{"each of many accounts is returned once", keptMany},
@@ -84,15 +86,15 @@ func (t *keeperTest) want(want map[string][]byte) {
 	}
 	for name, state := range want {
 		if s, ok := got[name]; !ok {
-			t.Errorf("there is no state of %q", name)
+			t.Errorf("Kept: Account %s is missing", quoteEnd(t.account(name)))
 		} else if !bytes.Equal(s, state) {
-			t.Errorf("the state of %q is %d bytes %.40q, want %d bytes %.40q",
-				name, len(s), s, len(state), state)
+			t.Errorf("Kept: Account %s: State: %s",
+				quoteEnd(t.account(name)), bothValues(string(s), string(state)))
 		}
 	}
 	for name := range got {
 		if _, ok := want[name]; !ok {
-			t.Errorf("there is state of %q", name)
+			t.Errorf("Kept: Account %s should not be there", quoteEnd(t.account(name)))
 		}
 	}
 }
@@ -106,7 +108,7 @@ func keptComesBack(t *keeperTest) {
 }
 
 func keptVerbatim(t *keeperTest) {
-	large := make([]byte, 256<<10)
+	large := make([]byte, stateBytes)
 	for i := range large {
 		large[i] = byte(i * 7 >> 3)
 	}
@@ -122,6 +124,24 @@ func keptVerbatim(t *keeperTest) {
 	}
 	for name, state := range want {
 		t.keep(name, bytes.Clone(state))
+	}
+	t.want(want)
+}
+
+func keptLongAccounts(t *keeperTest) {
+	want := map[string][]byte{}
+	for _, end := range []string{"1", "2"} {
+		name := padded(end, addressBytes-len(t.suffix))
+		want[name] = []byte(end)
+		t.keep(name, []byte(end))
+	}
+	longest := letters(bareJIDBytes - len(t.suffix))
+	err := t.Keep(context.Background(), t.account(longest), []byte("state"))
+	if err == nil {
+		want[longest] = []byte("state")
+	} else if !errors.Is(err, push.ErrUnstorable) {
+		t.Errorf("Keep with an account of %d bytes: got %v, "+
+			"want nil or an error that wraps push.ErrUnstorable", bareJIDBytes, err)
 	}
 	t.want(want)
 }
@@ -267,6 +287,7 @@ func keptRemoved(t *keeperTest) {
 			t.Fatal(err)
 		}
 	}
+	t.Log("Remove deletes the state if and only if its Key has no Service")
 	t.want(map[string][]byte{
 		"romeo": []byte("state"), "juliet": []byte("state"), "nurse": []byte("state"),
 	})

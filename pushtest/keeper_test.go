@@ -24,6 +24,8 @@ var keeperFaults = map[string]string{
 	"Kept deletes the states":                   "stored state is returned",
 	"invalid UTF-8 is replaced":                 "any bytes and account names are stored",
 	"accounts are case-insensitive":             "any bytes and account names are stored",
+	"states are cut at 512 KiB":                 "any bytes and account names are stored",
+	"accounts are cut at 255 bytes":             "the longest accounts are kept",
 	"the first state is never replaced":         "a later state replaces the earlier one",
 	"states are appended":                       "a later state replaces the earlier one",
 	"nil is stored as a state":                  "nil deletes the state",
@@ -81,6 +83,12 @@ func (k *faultyKeeper) Keep(ctx context.Context, account string, state []byte) e
 	}
 	if k.is("accounts are case-insensitive") {
 		account = strings.ToLower(account)
+	}
+	if k.is("accounts are cut at 255 bytes") {
+		account = cut(account, 255)
+	}
+	if k.is("states are cut at 512 KiB") {
+		state = state[:min(len(state), 512<<10)]
 	}
 	if k.is("Keep is not atomic") {
 		all := maps.Clone(k.states)

@@ -11,11 +11,12 @@ package pushtest
 
 import (
 	"context"
+	"crypto/ecdh"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -36,9 +37,9 @@ import (
 // subtests can use the same database. newStore must register its cleanup with
 // t.Cleanup. If the push.Store is not available, it can call t.Skip.
 //
-// The tests compare times as instants, with a precision of a microsecond. They
-// treat nil and empty Values as equal. All strings that they store can be
-// represented in XML. Run the tests with -race.
+// The comment of [push.Store] states the contract. The tests cannot see whether
+// a change is durable, or whether a lock also keeps other processes out. Run
+// them with -race.
 func Store(t *testing.T, newStore func(t *testing.T) push.Store) {
 	for _, c := range []struct {
 		name string
@@ -49,7 +50,11 @@ func Store(t *testing.T, newStore func(t *testing.T) push.Store) {
 		{"options are kept verbatim", optionsVerbatim},
 		{"wishes are kept whole", wishesWhole},
 		{"names are kept verbatim", namesVerbatim},
+		{"each field is kept at its limit", fieldsAtLimit},
+		{"the longest keys are distinguished", longKeysApart},
+		{"large counters and late times are kept", numbersAtLimit},
 		{"enable stores the result of Enroll", enableEnrolls},
+		{"enable replaces a device of Push 2.0", enableReplacesDevice},
 		{"enables at the limit keep their order", enableInTurn},
 		{"enable returns the registrations before it", enableReturnsBefore},
 		{"services and nodes are distinguished", keysApart},
@@ -125,15 +130,9 @@ func (t *storeTest) enable(r push.Registration, limit int) (evicted []push.Key) 
 	was := t.list(r.Account)
 	before, err := t.Enable(context.Background(), r, limit)
 	if err != nil {
-		t.Fatalf("Enable(%q, %v, limit %d): %v", r.Account, r.Key, limit, err)
+		t.Fatalf("Enable of %s with limit %d: %v", describeKey(r.Key), limit, err)
 	}
-	sortByKey(before)
-	if !slices.EqualFunc(before, was, regtest.Same) {
-		t.Fatalf(
-			"Enable(%q, %v, limit %d) returned %s\n want %s",
-			r.Account, r.Key, limit, describe(before), describe(was),
-		)
-	}
+	t.wantSame("the result of Enable", before, was...)
 	now := t.list(r.Account)
 	for _, o := range append(was, r) {
 		hasKey := func(n push.Registration) bool { return n.Key == o.Key }
@@ -164,7 +163,7 @@ func (t *storeTest) remove(account string, k push.Key) (removed []push.Key) {
 	t.Helper()
 	removed, err := t.Remove(context.Background(), account, k)
 	if err != nil {
-		t.Fatalf("Remove(%q, %v): %v", account, k, err)
+		t.Fatalf("Remove of %s: %v", describeKey(k), err)
 	}
 	slices.SortFunc(removed, push.Key.Compare)
 	return removed
@@ -174,7 +173,7 @@ func (t *storeTest) remove(account string, k push.Key) (removed []push.Key) {
 func (t *storeTest) update(r push.Registration, u push.Update) push.Registration {
 	t.Helper()
 	if err := t.Update(context.Background(), r.Account, r.Key, u); err != nil {
-		t.Fatalf("Update(%q, %v, %+v): %v", r.Account, r.Key, u, err)
+		t.Fatalf("Update of %s with %+v: %v", describeKey(r.Key), u, err)
 	}
 	r.Health = u.Apply(r.Health)
 	return r
@@ -191,15 +190,31 @@ func (t *storeTest) updates(updates ...push.Update) {
 	}
 }
 
-// list returns the registrations of an account, sorted by key.
+// list returns the registrations of an account, sorted by key. If the Store has
+// the method Cached, list checks that it gives the same result.
 func (t *storeTest) list(account string) []push.Registration {
 	t.Helper()
+	cached, isCached := t.cached(account)
 	rs, err := t.List(context.Background(), account)
 	if err != nil {
-		t.Fatalf("List(%q): %v", account, err)
+		t.Fatalf("List(%s): %v", quoteEnd(account), err)
+	}
+	if isCached {
+		t.wantSame("Cached, compared with List", cached, rs...)
 	}
 	sortByKey(rs)
 	return rs
+}
+
+// cached calls the Store's method Cached, if there is one.
+func (t *storeTest) cached(account string) ([]push.Registration, bool) {
+	c, ok := t.Store.(interface {
+		Cached(account string) ([]push.Registration, bool)
+	})
+	if !ok {
+		return nil, false
+	}
+	return c.Cached(account)
 }
 
 func sortByKey(rs []push.Registration) {
@@ -210,11 +225,20 @@ func sortByKey(rs []push.Registration) {
 // order.
 func (t *storeTest) want(account string, want ...push.Registration) {
 	t.Helper()
-	got := t.list(t.account(account))
-	want = slices.Clone(want)
-	sortByKey(want)
-	if !slices.EqualFunc(got, want, regtest.Same) {
-		t.Fatalf("account %q\n has   %s\n wants %s", account, describe(got), describe(want))
+	t.wantListed(t.account(account), want...)
+}
+
+// wantListed is like want, but takes the whole JID of the account.
+func (t *storeTest) wantListed(account string, want ...push.Registration) {
+	t.Helper()
+	t.wantSame("List of "+quoteEnd(account), t.list(account), want...)
+}
+
+// wantSame checks that two lists have the same registrations, in any order.
+func (t *storeTest) wantSame(what string, got []push.Registration, want ...push.Registration) {
+	t.Helper()
+	if lines := differences(got, want); lines != "" {
+		t.Fatalf("%s:\n%s", what, lines)
 	}
 }
 
@@ -222,19 +246,8 @@ func (t *storeTest) wantKeys(what string, got []push.Key, want ...push.Key) {
 	t.Helper()
 	slices.SortFunc(want, push.Key.Compare)
 	if !slices.Equal(got, want) {
-		t.Fatalf("%s: got %v, want %v", what, got, want)
+		t.Fatalf("%s: got %q, want %q", what, got, want)
 	}
-}
-
-func describe(rs []push.Registration) string {
-	s := fmt.Sprint(len(rs), " registrations")
-	for i, r := range rs {
-		if i == 20 {
-			return s + "\n\t…"
-		}
-		s += fmt.Sprintf("\n\t%.300q", fmt.Sprintf("%+v", r))
-	}
-	return s
 }
 
 func unknownAccount(t *storeTest) { t.want("nobody") }
@@ -297,9 +310,9 @@ func someOptions() map[string][]push.Field {
 }
 
 func optionsVerbatim(t *storeTest) {
-	long := strings.Repeat("0123456789abcdef", 4<<10)
 	cases := someOptions()
-	cases["a long value"] = []push.Field{{Var: "a", Values: []string{long}}}
+	cases["the most fields"] = slices.Repeat([]push.Field{{Var: "a"}}, push.MaxFormFields)
+	cases["many values"] = []push.Field{{Var: "a", Values: make([]string, push.MaxFormBytes/16-2)}}
 	var all []push.Registration
 	for name, options := range cases {
 		r := t.device(name, 0)
@@ -344,9 +357,26 @@ func someWishes() []*wishes.Wishes {
 			},
 			Encryption: &wishes.Encryption{Algorithm: wishes.AES128GCM,
 				Key: wishes.NewSecret("\x00\xff a 16 byte key"), MaxSize: 3000}},
-		{Push2: &wishes.Push2{
-			Client: wishes.NewSecret("opaque"), Matches: []wishes.Match{{Grace: time.Minute}},
+		{Identity: "client/phone", Push2: &wishes.Push2{
+			Client: wishes.NewSecret(letters(wishes.MaxClientBytes)),
+			Matches: []wishes.Match{{Grace: wishes.MaxGrace}, {
+				Profile: wishes.MatchImportant,
+				Filters: []wishes.ChatFilter{{JID: "r@rooms.example", Mention: true, Reply: true}},
+				Send:    someWebPush(),
+			}},
 		}},
+	}
+}
+
+// someWebPush returns valid keys for Web Push. None of its calls can fail.
+func someWebPush() *wishes.WebPush {
+	key, _ := ecdh.P256().NewPrivateKey([]byte(letters(32)))
+	tokenKey, _ := x509.MarshalPKCS8PrivateKey(key)
+	return &wishes.WebPush{
+		Public:   key.PublicKey().Bytes(),
+		Auth:     wishes.NewSecret(letters(16)),
+		TokenKey: wishes.NewSecret(string(tokenKey)),
+		Claims:   []wishes.Claim{{Name: "sub", Value: "mailto:a@example.com"}},
 	}
 }
 
@@ -419,6 +449,20 @@ func enableEnrolls(t *storeTest) {
 	}
 }
 
+// enableReplacesDevice moves a device to another push service. Enroll evicts
+// its earlier registration, although there is no limit.
+func enableReplacesDevice(t *storeTest) {
+	old := t.device(push.Push2Node+"phone", 0)
+	old.Wishes = &wishes.Wishes{Push2: &wishes.Push2{
+		Client: wishes.NewSecret("opaque"), Matches: []wishes.Match{{}},
+	}}
+	t.enable(old, 0)
+	moved := old
+	moved.Service = "other.example"
+	t.enable(moved, 0)
+	t.want("romeo", moved)
+}
+
 // enableInTurn creates two registrations, and enables the older one again. It
 // tests that the limit then removes the newer one, which was not enabled again.
 func enableInTurn(t *storeTest) {
@@ -450,7 +494,8 @@ func enableReturnsBefore(t *storeTest) {
 func keysApart(t *storeTest) {
 	var all []push.Registration
 	for i, k := range [][2]string{{"a", "b"}, {"a", ""}, {"a", "B"}, {"A", "b"}, {"ab", ""},
-		{"a", "b "}, {"a", "\u00e9"}, {"a", "e\u0301"}} {
+		{"a", "b "}, {"a", "\u00e9"}, {"a", "e\u0301"},
+		{"a/b", "c"}, {"a", "b/c"}, {"a:b", "c"}, {"a", "b:c"}} {
 		r := t.registration("romeo", k[0], k[1], time.Duration(i)*time.Second)
 		t.enable(r, 0)
 		all = append(all, r)
@@ -466,7 +511,9 @@ func accountsApart(t *storeTest) {
 	romeo := t.device("n1", 0)
 	upper := t.registration("Romeo", "push.example.net", "n1", time.Second)
 	juliet := t.registration("juliet", "push.example.net", "n1", time.Minute)
-	for _, r := range []push.Registration{romeo, upper, juliet} {
+	longer := t.device("n1", time.Hour)
+	longer.Account += ".example"
+	for _, r := range []push.Registration{romeo, upper, juliet, longer} {
 		t.wantKeys("evicted", t.enable(r, 1))
 	}
 	romeo = t.update(romeo, push.Update{Errors: 1})
@@ -477,6 +524,7 @@ func accountsApart(t *storeTest) {
 	t.want("romeo")
 	t.want("Romeo", upper)
 	t.want("juliet", juliet)
+	t.wantListed(longer.Account, longer)
 }
 
 func limitEvictsOldest(t *storeTest) {
@@ -600,6 +648,7 @@ func updateSucceeds(t *storeTest) {
 		push.Update{Succeeded: baseTime.Add(time.Second)},
 		push.Update{Errors: 1, Disabled: baseTime.Add(time.Minute), Cause: "gone"},
 		push.Update{Succeeded: baseTime.Add(time.Hour)},
+		push.Update{Succeeded: baseTime.Add(time.Hour)}, // changes nothing, and is no error
 	)
 }
 
@@ -635,6 +684,10 @@ func removes(t *storeTest) {
 		keys[:3]...,
 	)
 	t.want("romeo", all[3:]...)
+	refill()
+	noNode := push.Key{Service: "push.example.net", Node: "\x00"} // see push.Store.Remove
+	t.wantKeys("removed for "+describeKey(noNode), t.remove(all[0].Account, noNode), keys[2])
+	t.want("romeo", slices.Delete(all, 2, 3)...)
 	refill()
 	t.wantKeys("removed of the account", t.remove(all[0].Account, push.Key{}), keys...)
 	t.want("romeo")
@@ -741,9 +794,10 @@ func resultsAreCopies(t *storeTest) {
 	rs := t.list(t.account("romeo"))
 	rs[0].Options = append(rs[0].Options, push.Field{Var: "more"})
 	rs[0].Options[0].Values = append(rs[0].Options[0].Values, "more")
-	if !regtest.Same(rs[1], b) || rs[0].Options[1].Values[0] != a.Options[1].Values[0] {
-		t.Errorf("appending to one registration's options changed another's: %s", describe(rs))
-	}
+	grown := t.device("n1", 0)
+	grown.Options = append(grown.Options, push.Field{Var: "more"})
+	grown.Options[0].Values = append(grown.Options[0].Values, "more")
+	t.wantSame("a result after appending to its options", rs, grown, b)
 	for range 2 { // the first call adds a registration, and the second one repeats it
 		before, err := t.Enable(context.Background(), t.device("n3", time.Hour), 5)
 		if err != nil {
@@ -770,8 +824,8 @@ func contextDone(t *storeTest) {
 
 	rs, err := t.List(done, old.Account)
 	checkCanceled(t, "List", err)
-	if err == nil && (len(rs) != 1 || !regtest.Same(rs[0], old)) {
-		t.Errorf("List returned no error, but %s", describe(rs))
+	if err == nil {
+		t.wantSame("List", rs, old)
 	}
 
 	r := t.device("n2", time.Hour)
@@ -790,13 +844,13 @@ func contextDone(t *storeTest) {
 	}
 	t.want("romeo", want...)
 
-	if removed, err := t.Remove(done, old.Account, push.Key{}); err == nil || len(removed) > 0 {
-		if len(removed) != len(want) {
-			t.Errorf("Remove returned %v, %v of %d registrations", removed, err, len(want))
-		}
-		want = nil
-	} else {
-		checkCanceled(t, "Remove", err)
+	removed, err := t.Remove(done, old.Account, push.Key{})
+	checkCanceled(t, "Remove", err)
+	want = slices.DeleteFunc(want, func(r push.Registration) bool {
+		return slices.Contains(removed, r.Key)
+	})
+	if err == nil && len(want) > 0 {
+		t.Errorf("Remove returned neither an error nor %s", describeKey(want[0].Key))
 	}
 	t.want("romeo", want...)
 }
@@ -1027,18 +1081,20 @@ func concurrentAccounts(t *storeTest) {
 				account, "push.example.net", fmt.Sprint("n", i), time.Duration(i)*time.Second,
 			)
 			if before, err := t.Enable(ctx, r, 2); err != nil || len(before) != min(i, 2) {
-				t.Errorf("Enable %d: %v, before it %s", i, err, describe(before))
+				t.Errorf("Enable: got %d registrations and %v, want %d",
+					len(before), err, min(i, 2))
 			}
 			if err := t.Update(ctx, r.Account, r.Key, push.Update{Errors: i + 1}); err != nil {
 				t.Errorf("Update: %v", err)
 			}
 			rs, err := t.List(ctx, r.Account)
 			if err != nil || len(rs) != min(i+1, 2) {
-				t.Errorf("List %d: %v, %s", i, err, describe(rs))
+				t.Errorf("List: got %d registrations and %v, want %d", len(rs), err, min(i+1, 2))
 			}
 			for _, got := range rs {
 				if got.Key == r.Key && got.Health.Errors != i+1 {
-					t.Errorf("List does not return the latest update: %s", describe(rs))
+					t.Errorf("List after Update: %s: Health.Errors: got %d, want %d",
+						describeKey(r.Key), got.Health.Errors, i+1)
 				}
 			}
 		}

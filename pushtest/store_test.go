@@ -2,6 +2,7 @@ package pushtest_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"os"
 	"os/exec"
@@ -11,8 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushtest"
+	"github.com/xmpp-push/push/wishes"
 )
 
 // faults contains possible mistakes of a store, and the subtest that must find
@@ -57,6 +61,22 @@ var faults = map[string]string{
 	"the result of Enable is not copied":                  "the caller may change returned values",
 	"the result of List is not copied":                    "the caller may change returned values",
 	"a failed call changes the data":                      "a call whose context is done does all or nothing",
+	"accounts are cut at 1024 bytes":                      "each field is kept at its limit",
+	"services are cut at 255 bytes":                       "each field is kept at its limit",
+	"nodes are cut at 64 bytes":                           "each field is kept at its limit",
+	"long nodes are refused":                              "each field is kept at its limit",
+	"clients are cut at 1024 bytes":                       "each field is kept at its limit",
+	"causes are cut at 64 bytes":                          "each field is kept at its limit",
+	"the largest wishes are lost":                         "each field is kept at its limit",
+	"options are lost above 32 KiB of JSON":               "each field is kept at its limit",
+	"the index has 255 bytes of a node":                   "the longest keys are distinguished",
+	"counters have 16 bits":                               "large counters and late times are kept",
+	"seconds have 32 bits":                                "large counters and late times are kept",
+	"wishes are stored as JSON":                           "wishes are kept whole",
+	"Enable evicts only for the limit":                    "enable replaces a device of Push 2.0",
+	"Update without a change finds no registration":       "success resets the counters and enables again",
+	"Remove takes the node NUL literally":                 "remove takes one, a service or the account",
+	"Cached is outdated":                                  "enable stores the registration whole",
 	"Update is not atomic":                                "simultaneous updates add up",
 	"Enable is not atomic":                                "simultaneous enables keep the limit and lose none",
 }
@@ -71,19 +91,41 @@ func findsFaults(t *testing.T, test string, faults map[string]string) {
 	for fault, subtest := range faults {
 		t.Run(fault, func(t *testing.T) {
 			t.Parallel()
-			c := exec.Command(os.Args[0], "-test.run=^"+test+"$", "-test.timeout=2m")
-			c.Env = append(os.Environ(), "PUSHTEST_FAULT="+fault+".")
-			out, err := c.CombinedOutput()
+			out, err := runFaulty(test, subtest, fault)
 			switch {
 			case fault == "" && err != nil:
 				t.Errorf("the test fails without a fault: %v\n%s", err, out)
 			case fault != "" && err == nil:
 				t.Error("the test does not find the fault")
-			case fault != "" && !strings.Contains(string(out),
+			case fault != "" && !strings.Contains(out,
 				"--- FAIL: "+test+"/"+strings.ReplaceAll(subtest, " ", "_")):
 				t.Errorf("the subtest %q does not find the fault:\n%s", subtest, out)
 			}
 		})
+	}
+}
+
+// runFaulty runs a subtest with a fault in another process, and returns its
+// output. If subtest is empty, it runs the whole test.
+func runFaulty(test, subtest, fault string) (string, error) {
+	c := exec.Command(os.Args[0], "-test.run=^"+test+"$/^"+subtest, "-test.timeout=2m")
+	c.Env = append(os.Environ(), "PUSHTEST_FAULT="+fault+".")
+	out, err := c.CombinedOutput()
+	return string(out), err
+}
+
+// TestStoreNamesFaults checks that a failure has the key, the field and both
+// values.
+func TestStoreNamesFaults(t *testing.T) {
+	for fault, want := range map[string]string{
+		"the client ID is not stored":      `"n1"}: Client: got "", want "client-n1"`,
+		"nil options become an empty list": `"no form"}: Options: got "a list of 0", want "nil"`,
+		"wishes are stored as JSON":        `"n2"}: Wishes.Encryption.Key: got .*, want .*a 16 byte key"`,
+		"causes are cut at 64 bytes":       `"n1"}: Health.Cause: got "\w+" .* of 64\), want "\w+" .* of 81\)`,
+		"nodes are cut at 64 bytes":        `}: Key.Node: got "\w+" .* of 64\), want "\w+" .* of 1040\)`,
+	} {
+		out, _ := runFaulty("TestFaultyStore", faults[fault], fault)
+		assert.Regexp(t, want, out, fault)
 	}
 }
 
@@ -147,8 +189,17 @@ func (s *faulty) List(_ context.Context, account string) ([]push.Registration, e
 	return clone(rs), nil
 }
 
+func (s *faulty) Cached(string) ([]push.Registration, bool) {
+	return nil, s.is("Cached is outdated")
+}
+
+func cut(s string, size int) string { return s[:min(len(s), size)] }
+
 func (s *faulty) index(rs []push.Registration, k push.Key) int {
 	return slices.IndexFunc(rs, func(r push.Registration) bool {
+		if s.is("the index has 255 bytes of a node") {
+			return r.Service == k.Service && cut(r.Node, 255) == cut(k.Node, 255)
+		}
 		return r.Key == k || s.is("node is ignored") && r.Service == k.Service
 	})
 }
@@ -157,6 +208,12 @@ func (s *faulty) Enable(ctx context.Context, r push.Registration,
 	limit int) ([]push.Registration, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if len(r.Service) > 512 || s.is("long nodes are refused") && len(r.Node) > 255 {
+		return nil, push.ErrUnstorable
+	}
+	if err := r.Wishes.Validate(); err != nil {
+		return nil, err
+	}
 	r = s.spoiled(r)
 	before := clone(s.accounts[s.name(r.Account)])
 	rs := clone(before)
@@ -186,6 +243,10 @@ func (s *faulty) Enable(ctx context.Context, r push.Registration,
 		rs = clone(s.accounts[s.name(r.Account)])
 	}
 	evicted := push.Evict(s.judged(rs), s.limit(limit))
+	if !s.is("Enable evicts only for the limit") {
+		_, _, sameDevice := push.Enroll(before, r, 0)
+		evicted = append(evicted, sameDevice...)
+	}
 	if s.is("the new registration is never evicted") {
 		evicted = slices.DeleteFunc(evicted, func(k push.Key) bool { return k == r.Key })
 	}
@@ -227,6 +288,8 @@ func (s *faulty) Remove(_ context.Context, account string,
 			named = k.Service == "" || r.Key == k
 		case s.is("Remove without a service removes nothing"):
 			named = named && k.Service != ""
+		case s.is("Remove takes the node NUL literally"):
+			named = named && k.Node != "\x00"
 		case s.is("Remove ignores the node"):
 			named = k.Service == "" || r.Service == k.Service
 		case s.is("Remove ignores case"):
@@ -272,6 +335,32 @@ func (s *faulty) spoiled(r push.Registration) push.Registration {
 		slices.SortFunc(r.Options, func(a, b push.Field) int {
 			return strings.Compare(a.Var, b.Var)
 		})
+	case "accounts are cut at 1024 bytes":
+		r.Account = cut(r.Account, 1024)
+	case "services are cut at 255 bytes":
+		r.Service = cut(r.Service, 255)
+	case "nodes are cut at 64 bytes":
+		r.Node = cut(r.Node, 64)
+	case "clients are cut at 1024 bytes":
+		r.Client = cut(r.Client, 1024)
+	case "causes are cut at 64 bytes":
+		r.Health.Cause = cut(r.Health.Cause, 64)
+	case "the largest wishes are lost":
+		if data, _ := r.Wishes.MarshalBinary(); len(data) == wishes.MaxWishesBytes {
+			r.Wishes = nil
+		}
+	case "options are lost above 32 KiB of JSON":
+		if data, _ := json.Marshal(r.Options); len(data) > 32<<10 {
+			r.Options = nil
+		}
+	case "wishes are stored as JSON":
+		data, _ := json.Marshal(r.Wishes)
+		r.Wishes = nil
+		_ = json.Unmarshal(data, &r.Wishes)
+	case "counters have 16 bits":
+		r.Health.Errors = int(uint16(r.Health.Errors))
+	case "seconds have 32 bits":
+		r.Enabled = time.Unix(int64(uint32(r.Enabled.Unix())), int64(r.Enabled.Nanosecond()))
 	case "times are truncated to seconds":
 		r.Enabled = r.Enabled.Truncate(time.Second)
 	}
@@ -312,6 +401,9 @@ func (s *faulty) Update(_ context.Context, account string, k push.Key, u push.Up
 	case i < 0 && s.is("Update returns nil for an unknown registration"):
 		return nil
 	case i < 0:
+		return push.ErrNotRegistered
+	case s.is("Update without a change finds no registration") &&
+		u.Apply(rs[i].Health) == rs[i].Health:
 		return push.ErrNotRegistered
 	case s.is("Update replaces the counters") && u.Errors+u.Refusals > 0:
 		rs[i].Health.Errors, rs[i].Health.Refusals = u.Errors, u.Refusals
