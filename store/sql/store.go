@@ -474,6 +474,8 @@ func removeStatement(account string, k push.Key) (string, []any) {
 		return deleteAccount, []any{account}
 	case k.Node == "":
 		return deleteService, []any{account, k.Service}
+	case k.Names(push.Key{Service: k.Service}): // only the registration without a node
+		return deleteOne, []any{account, k.Service, ""}
 	}
 	return deleteOne, []any{account, k.Service, k.Node}
 }
