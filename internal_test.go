@@ -47,10 +47,12 @@ func TestSubjectAndNeeds(t *testing.T) {
 			PushEnable{Session: s}, PushDisable{Session: s}, AffiliationNone{Account: account},
 			AccountRemoved{account},
 		},
-		needsRegistrations | needsOtherNodes: {ArchiveAdded{Account: account}},
+		needsRegistrations | needsOtherNodes: {
+			ArchiveAdded{Account: account},
+			Offline{Account: account}, RoomMessage{Account: account}, Groupchat{Account: account},
+		},
 		needsRegistrations: {
 			AckDelayed{Session: s}, StanzaQueued{Session: s}, Displayed{Account: account},
-			Offline{Account: account}, RoomMessage{Account: account}, Groupchat{Account: account},
 			Ping{Account: account},
 		},
 	} {
