@@ -29,6 +29,10 @@ type Decision struct {
 	// Reason is ReasonTooManySessions if the event was handled, but the account
 	// had too many sessions, so that one of them was closed.
 	Reason Reason
+	// Detail describes a probable mistake in the event that can keep a device
+	// silent, such as an account with a resource. Usually it is empty. The
+	// Engine logs each such text once, as a warning.
+	Detail string
 	Effects
 	// Answers holds what the host's hooks returned for the event.
 	Answers Answers
@@ -179,6 +183,7 @@ type Drop struct {
 func (d *Decision) reset(account string) {
 	d.Account = account
 	d.Reason = ReasonNone
+	d.Detail = ""
 	d.alertedBefore = false
 	clear(d.Verdicts)
 	clear(d.ids)
@@ -261,6 +266,7 @@ func (d *Decision) clone() *Decision {
 func (d *Decision) copyTo(c *Decision) {
 	c.Account = d.Account
 	c.Reason = d.Reason
+	c.Detail = d.Detail
 	c.Answers = d.Answers.clone()
 	c.alertedBefore = d.alertedBefore
 	d.Effects.copyTo(&c.Effects)

@@ -745,6 +745,7 @@ func (d *Dispatcher) VetoStanza(ctx context.Context, r Registration, st Stanza) 
 func (d *Dispatcher) Observer() *Observer {
 	decided := func(number uint64, at time.Time, ev Event, dec *Decision, took time.Duration) {
 		d.logEffects(dec.Account, &dec.Effects)
+		d.logSlip(dec)
 		d.reportDecision(number, at, ev, dec, took)
 		d.hooks.quick.Start(dec.Account)
 	}

@@ -417,6 +417,8 @@ func (e *Engine) decideUntracked(ctx context.Context, s *shard, subject SessionI
 		}
 		d.Reason = ReasonNoRegistration
 	}
+	d.Detail = slipOf(ev, d)
+	e.logSlip(d)
 	if e.reportsDecisions {
 		s.mu.Lock()
 		e.reportDecision(s.nextNumber(), e.now(), ev, d, 0)
@@ -506,6 +508,7 @@ func (e *Engine) decide(en *entry, ev Event, f *Facts, d *Decision) {
 	e.dispatchDue(en, now, &d.Effects)
 	e.applyEffects(en, now, &d.Effects)
 	e.logEffects(en.name, &d.Effects)
+	e.logSlip(d)
 	if e.reportsDecisions {
 		e.reportDecision(f.Number, now, ev, d, e.now().Sub(now))
 	}

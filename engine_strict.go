@@ -323,6 +323,9 @@ func (s *strictChecker) check(ev Event, d *Decision) mistakes {
 	c.checkFields()
 	stanzas := stanzasOf(ev)
 	c.checkReason(d.Reason)
+	if d.Detail == slipClass || d.Detail == slipNoStanzas { // other slips have their own checks
+		c.report("incomplete", "%s", d.Detail)
+	}
 	if c.session != nil {
 		c.session.update(ev, d.Reason, len(stanzas) > 0)
 	}
@@ -441,7 +444,7 @@ func (c *eventCheck) checkEnable(ev PushEnable) {
 				"use the event that ParseRequest returns", cutJID(ev.Service))
 		}
 	}
-	if c.account.isClosed(c.subject.ID) {
+	if c.subject.ID != "" && c.account.isClosed(c.subject.ID) { // an operator has no session
 		c.report("session", "session %q is not open; raise SessionOpen when a resource is "+
 			"bound, before the client can enable push; "+
 			"otherwise the device never counts as online", cutID(c.subject.ID))

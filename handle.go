@@ -89,7 +89,7 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 	case ArchiveAdded, Offline, RoomMessage, Ping:
 		if a.canIgnore(ev) {
 			d.Reason = a.emptyReason()
-			return
+			break
 		}
 		a.judge(ev, &f, d)
 	case AffiliationNone:
@@ -99,6 +99,9 @@ func (a *Account) Handle(ev Event, f Facts, d *Decision) {
 	case AccountRemoved:
 		a.handleRemoved(d)
 	case Groupchat: // upToDate never returns it, but the switch must list all events
+	}
+	if d.Detail == "" {
+		d.Detail = slipOf(ev, d)
 	}
 }
 

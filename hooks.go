@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push/internal/hostcall"
@@ -31,6 +32,8 @@ type hostCode struct {
 	usedQueues []*hostcall.Queue
 	strict     *strictChecker  // nil unless Config.Strict is set
 	warnings   summary.Limiter // for repeated failures
+	// loggedSlips says which elements of slips the Logger has received.
+	loggedSlips [len(slips)]atomic.Bool
 	// reportsDecisions is set if an Observer or the Logger receives Decisions.
 	reportsDecisions bool
 	logsDecisions    bool // the Logger receives Decisions
@@ -481,6 +484,17 @@ func (h *hostCode) warnInBackground(text, account string, err error) bool {
 	}
 	h.record(account, slog.LevelWarn, text, slog.Any("error", err))
 	return true
+}
+
+// logSlip logs d.Detail, unless an earlier Decision had the same.
+func (h *hostCode) logSlip(d *Decision) {
+	if d.Detail == "" {
+		return
+	}
+	if i := slices.Index(slips[:], d.Detail); i >= 0 && !h.loggedSlips[i].Swap(true) {
+		const text = "push: an event seems to be wrong; later ones of this kind are not logged"
+		h.record(d.Account, slog.LevelWarn, text, slog.String("detail", d.Detail))
+	}
 }
 
 // logEffects logs the changes of registrations, and the dropped notifications.

@@ -1,7 +1,6 @@
 package push
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -145,15 +144,10 @@ func (q *inquiry) begin(a *Account, c *cause, s *session, f *Facts) []Stanza {
 }
 
 // isForOtherThan reports whether the stanza is addressed to somebody other than
-// the account.
+// the account. A stanza without a recipient is not: the user has sent it to her
+// own account (RFC 6121 §8.1.1.1), or the host has left the field out.
 func (st *Stanza) isForOtherThan(account string) bool {
-	if st.To == account {
-		return false
-	}
-	// A stanza without a recipient is for the sender's account (RFC 6121
-	// §8.1.1.1).
-	to := cmp.Or(st.To, st.From)
-	return to != "" && addr.Bare(to) != account
+	return st.To != account && st.To != "" && addr.Bare(st.To) != account
 }
 
 // setDevice makes r the current registration.

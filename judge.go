@@ -57,6 +57,7 @@ func (a *Account) judge(ev Event, f *Facts, d *Decision) {
 			j.judgeDevice(&c, device, stanzas, d)
 		}
 	}
+	d.explainPlain()
 	j.chat.report(&d.Answers)
 	a.noteCallEnds(stanzas)
 }
@@ -103,6 +104,9 @@ func (j *judgement) judgeDevice(c *cause, device int, stanzas []Stanza, d *Decis
 	j.when = timing{}
 	if len(stanzas) == 0 {
 		j.judgeWithoutStanza()
+		if j.event == onAckDelayed && j.v.Reason == ReasonNothing {
+			d.Detail = slipNoStanzas
+		}
 		return
 	}
 	firstID := len(d.ids)
@@ -155,6 +159,7 @@ func (j *judgement) judgeStanza(st *Stanza, i int, d *Decision) {
 		j.ringing, j.receivesEnd = j.a.endCall(st, j.r, j.fromBoundSession, j.f.Now, &d.Effects)
 	}
 	n := j.applyRules(st, &d.Answers)
+	j.noteSlip(st, &n, d)
 
 	// If the rules leave the stanza to a session, later events will refer to it.
 	j.noteExpected(st, &n)

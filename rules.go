@@ -572,7 +572,7 @@ func worthWaking(s *situation, st *Stanza) bool {
 	case st.Content == ContentError: // a message of the user was not delivered
 	case st.Content == ContentStanding: // for example, the user was removed from a room
 	case usesPush2(s.wishes): // one of the client's matches has selected the stanza
-	case *st == Stanza{ID: st.ID}: // the host knows only the ID, so the stanza may be important
+	case st.lacksClass(): // the stanza may be important
 	default:
 		return false
 	}
@@ -661,6 +661,18 @@ func meetsCondition(s *situation, st *Stanza, chat *chatFacts) bool {
 // isInRoom reports whether st is a message that a room sends to all occupants.
 func (s *situation) isInRoom(st *Stanza) bool {
 	return st.Type == MessageGroupchat || s.event == onGroupchat
+}
+
+// lacksClass reports whether the host has filled in the stanza by hand, and has
+// left it plain although it may be a person's message.
+func (st *Stanza) lacksClass() bool {
+	switch {
+	case st.Class != ClassPlain || st.NoContent:
+		return false
+	case st.Content != ContentNone:
+		return st.Content.Class() != ClassPlain
+	}
+	return st.Kind == KindMessage && st.Type != MessageError
 }
 
 // isPersonalEvent reports whether the stanza is an event of an account's pubsub

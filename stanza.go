@@ -50,7 +50,7 @@ type Stanza struct {
 	From string
 	// To is the recipient's address in prepared form. For a carbon copy, it is
 	// the recipient of the message that the copy contains. If empty, the stanza
-	// is addressed to the sender's own account.
+	// is addressed to the account of the event.
 	To string
 	// Body is the text of the message. Push services receive it only if the
 	// policy includes bodies. It is not logged.
@@ -72,15 +72,21 @@ type Stanza struct {
 	// MessageID. If a sender sends a message again with the same OriginID
 	// within ten minutes, a device that has got it is not notified again.
 	OriginID string
-	// Class says how important the stanza is to the user. See [Classify].
+	// Class says how important the stanza is to the user. Set it to
+	// ClassImportant for a message that should alert; see [Classify]. A message
+	// that is left plain only wakes the device silently.
 	Class Class
 	// Kind says whether the stanza is a message, a presence or an IQ.
 	Kind Kind
 	// Type is the type of a message.
 	Type MessageType
-	// Content says what the stanza is about. It determines Class; see
-	// [Content.Class].
+	// Content says what the stanza is about. A host that sets it must set Class
+	// too, usually to [Content.Class].
 	Content Content
+	// NoContent reports whether a plain message is known to have nothing for
+	// the user, as with a chat state. It then does not wake the device.
+	// ParseStanza sets it for such messages.
+	NoContent bool
 	// Held reports whether the server holds the stanza back while the client is
 	// inactive (XEP-0352). Such a stanza notifies nobody (rule R13).
 	Held bool

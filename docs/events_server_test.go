@@ -126,7 +126,9 @@ func (s *server) resumed(ctx context.Context, c *session, h uint32) error {
 // noAnswer is called if an <r/> has had no answer for 30 seconds.
 func (s *server) noAnswer(ctx context.Context, c *session) {
 	c.overdue = true
-	s.raise(ctx, push.AckDelayed{Session: c.id, Stanzas: c.unacked})
+	if len(c.unacked) > 0 {
+		s.raise(ctx, push.AckDelayed{Session: c.id, Stanzas: c.unacked})
+	}
 }
 
 // acknowledged is called with the h of an <a/>.

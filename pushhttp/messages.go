@@ -511,7 +511,7 @@ func addStatus(all []*message, st *push.AccountStatus, now time.Time) {
 // was archived (rule R6).
 func isOwn(ev push.Event) bool {
 	e, _ := ev.(push.ArchiveAdded)
-	to := addr.Bare(cmp.Or(e.Stanza.To, e.Stanza.From))
+	to := addr.Bare(e.Stanza.To)
 	return to != "" && to != e.Account
 }
 

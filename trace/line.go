@@ -117,6 +117,8 @@ type stanza struct {
 	// NoCall is set if the XML describes a call, but the Stanza had no
 	// Details.Call. Later stanzas cannot refer to such a call.
 	NoCall bool `json:"no_call,omitempty"`
+	// NoContent replaces Stanza.NoContent.
+	NoContent *bool `json:"no_content,omitempty"`
 }
 
 // Policy is a push.Policy with a JSON form, which config lines contain. The

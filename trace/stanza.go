@@ -61,6 +61,9 @@ func (s *stanza) addCorrections(st *push.Stanza) {
 	if parsed.Content != st.Content {
 		s.Content = st.Content.String()
 	}
+	if parsed.NoContent != st.NoContent {
+		s.NoContent = new(st.NoContent)
+	}
 	s.NoCall = hasCall(&parsed) && !hasCall(st)
 }
 
@@ -77,6 +80,9 @@ func (s *stanza) correct(st *push.Stanza) {
 	}
 	if s.Content != "" {
 		_ = st.Content.UnmarshalText([]byte(s.Content))
+	}
+	if s.NoContent != nil {
+		st.NoContent = *s.NoContent
 	}
 	if s.NoCall && hasCall(st) {
 		st.Details.Call = nil

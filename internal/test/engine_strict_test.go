@@ -89,7 +89,7 @@ func TestStrict(t *testing.T) {
 		"invalid JID of a restored session":                 {[]Event{SessionRestored{Session: s, JID: "juliet@@/phone"}}, "jid", "its JID"},
 		"HibernationStart of a hibernated restored session": {[]Event{SessionRestored{Session: s, Hibernated: true}, HibernationStart{Session: s, Stanzas: nil}}, "hibernation", "once"},
 		"valid, HibernationStart of a restored session":     {[]Event{SessionRestored{Session: s}, HibernationStart{Session: s, Stanzas: nil}}, "", ""},
-		"valid, resumed without unacknowledged stanzas":     {[]Event{open, enable, AckDelayed{Session: s, Stanzas: nil}, HibernationStart{Session: s, Stanzas: nil}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "", ""},
+		"valid, resumed without unacknowledged stanzas":     {[]Event{open, enable, HibernationStart{Session: s, Stanzas: nil}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "", ""},
 		"valid, archived and not queued":                    {[]Event{open, enable, ArchiveAdded{Account: juliet, Stanza: message("m1")}, HibernationStart{Session: s, Stanzas: nil}, HibernationEnd{Session: s}, SessionClose{Session: s}}, "", ""},
 		"valid, opened again with a new ID":                 {[]Event{open, SessionClose{Session: s}, SessionOpen{Session: SessionID{Account: juliet, ID: "s2"}}}, "", ""},
 		"valid, session ID reused after SessionClose":       {[]Event{open, SessionClose{Session: s}, open}, "", ""},

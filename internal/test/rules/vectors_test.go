@@ -211,7 +211,8 @@ func (v *vectors) add(data []byte) *vector {
 	data = hiddenKeys.ReplaceAll(data, []byte(`"$1":"sixteen byte key"`))
 	in := json.NewDecoder(bytes.NewReader(data))
 	in.DisallowUnknownFields()
-	require.NoError(v.t, in.Decode(l), "%s", data)
+	require.NoError(v.t, in.Decode(l), "write the stanza's content in trace/stanza.go, "+
+		"or add the field to the type vector:\n%s", data)
 	v.lines = append(v.lines, l)
 	return l
 }
