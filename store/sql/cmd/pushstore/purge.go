@@ -27,6 +27,9 @@ const (
 	// maxUndoAge and maxUndoFiles limit the undo files of a database.
 	maxUndoAge   = 30 * 24 * time.Hour
 	maxUndoFiles = 30
+	// minUndoAge is how long an undo file stays despite maxUndoFiles. A script
+	// can purge many times before anybody notices a slip.
+	minUndoAge = 7 * 24 * time.Hour
 )
 
 func (c *cli) purgeTask(args []string) (task, error) {
@@ -213,7 +216,8 @@ func (p undoPlace) timeOf(file string) time.Time {
 // removeOld removes the undo files beyond maxUndoAge and maxUndoFiles.
 func (p undoPlace) removeOld() {
 	for i, file := range p.files() {
-		if i >= maxUndoFiles || time.Since(p.timeOf(file)) > maxUndoAge {
+		age := time.Since(p.timeOf(file))
+		if age > maxUndoAge || i >= maxUndoFiles && age > minUndoAge {
 			_ = os.Remove(file) // it may belong to another user
 		}
 	}

@@ -131,12 +131,21 @@ func TestUndoFilesAreLimited(t *testing.T) {
 	assert.Equal(t, want, files)
 
 	for i := range maxUndoFiles {
-		want = append(want, leave(time.Duration(i+1)*time.Hour))
+		want = append(want, leave(minUndoAge+time.Duration(i+1)*time.Hour))
 	}
 	addDevice(t, s, juliet, "n1", 0)
 	want[len(want)-1] = undoFile(t, must(t, "purge", "-service", "push.example.net"))
 	files, _ = filepath.Glob("*purged*")
 	assert.ElementsMatch(t, want, files)
+
+	// A script that purges many push services leaves many recent files.
+	recent := []string{want[len(want)-1]}
+	for i := range maxUndoFiles {
+		recent = append(recent, leave(time.Duration(i+1)*time.Minute))
+	}
+	must(t, "purge", "-disabled")
+	files, _ = filepath.Glob("*purged-2*")
+	assert.ElementsMatch(t, recent, files)
 }
 
 // TestPurgeWithoutUndoFile uses a database whose name is so long that no undo
