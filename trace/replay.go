@@ -194,6 +194,8 @@ func (r *Replay) Step(rec *Record) error {
 	r.Advance(now)
 	if a := r.accounts[rec.account()]; a != nil && r.replies == recordedPublishes {
 		r.catchUp(a, now)
+	} else if a != nil {
+		a.pruneIfDue(now)
 	}
 	switch {
 	case rec.Event != nil:
@@ -408,7 +410,7 @@ func (r *Replay) publishDue(a *account, now time.Time) {
 // setDeadline sets the time at which Advance must process the account.
 func (r *Replay) setDeadline(a *account, now time.Time) {
 	a.schedulePrune(now)
-	next := deadline.Earlier(a.Next(), a.pruneAt)
+	next := a.Next()
 	if !next.IsZero() && next.Before(now) { // the notification has waited for another one
 		next = now
 	}
@@ -454,6 +456,7 @@ func (r *Replay) publishReady(s *service, now time.Time) {
 			return
 		}
 		a := r.account(slot.Account)
+		a.pruneIfDue(now)
 		k := push.Key{Service: s.name, Node: slot.Node}
 		e := &r.sendEffects
 		e.Reset()
@@ -764,11 +767,15 @@ func (a *account) schedulePrune(now time.Time) {
 	a.pruneAt = deadline.Earlier(a.pruneAt, a.NextPrune(now))
 }
 
-// pruneIfDue calls Prune if the time that schedulePrune has chosen has come.
+// pruneIfDue makes the calls of Prune that an Engine would have made by now. It
+// must be called before the account changes. These times are not in the queue
+// of deadlines, because Finish would then prune all accounts.
 func (a *account) pruneIfDue(now time.Time) {
-	if !a.pruneAt.IsZero() && !now.Before(a.pruneAt) {
+	for !a.pruneAt.IsZero() && !now.Before(a.pruneAt) {
+		at := a.pruneAt
 		a.pruneAt = time.Time{}
-		a.Prune(now)
+		a.Prune(at)
+		a.schedulePrune(at)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -289,4 +290,45 @@ func (moody) Elsewhere(_ context.Context, account string) ([]push.Key, error) {
 		return []push.Key{{Service: "push.example.net", Node: "n0"}}, nil
 	}
 	return nil, nil
+}
+
+// TestFinish checks that Finish sends a late notification, however many other
+// accounts there are. These accounts must stay as the trace has left them,
+// because pushreplay shows them afterwards.
+func TestFinish(t *testing.T) {
+	const accounts = 10_001
+	publishes := 0
+	r := trace.NewReplay(func(l *trace.Line) {
+		if l.Kind == "publish" {
+			publishes++
+		}
+	})
+	r.Try(func(p *push.Policy) {
+		p.RememberFor = time.Minute
+		p.MinInterval = 10 * time.Minute
+	})
+	var rec trace.Record
+	raise := func(ev push.Event) {
+		rec.At++
+		rec.Event = ev
+		require.NoError(t, r.Step(&rec))
+	}
+	send := func(account, id string) {
+		st := push.Stanza{ID: id, Class: push.ClassImportant}
+		raise(push.Offline{Account: account, Stanza: st})
+	}
+	var account string
+	for i := range accounts {
+		account = fmt.Sprintf("u%d@example.com", i)
+		device := push.Key{Service: "push.example.net", Node: "n1"}
+		raise(push.PushEnable{Session: push.SessionID{Account: account}, Key: device})
+		send(account, "m1")
+	}
+	send(account, "m2")
+	require.Equal(t, accounts, publishes)
+	before := r.Inspect("u0@example.com", rec.Time())
+
+	r.Finish()
+	assert.Equal(t, accounts+1, publishes)
+	assert.Equal(t, before, r.Inspect("u0@example.com", rec.Time()))
 }
