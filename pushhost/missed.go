@@ -33,6 +33,8 @@ type missed struct {
 	due time.Duration
 	// asleep is set if the session was disconnected at the time of the message.
 	asleep bool
+	// inherited is set if the message was for an older session of the device.
+	inherited bool
 }
 
 // maxMissed limits extras.missed. Beyond the limit, the oldest message is
@@ -40,18 +42,18 @@ type missed struct {
 const maxMissed = 1024
 
 // expect records that the session should get a message that is reported to the
-// Engine.
-func (s *Session) expect(m *message, st *push.Stanza) {
+// Engine. It returns the record, or nil if the session need not get it.
+func (s *Session) expect(m *message, st *push.Stanza) *missed {
 	// A call rings on all devices, but not if the Engine handles it so late
 	// that it is a missed call.
 	if st.Class == push.ClassPlain || st.History || st.NoStore || m.sentTo.has(s.tag) {
-		return
+		return nil
 	}
 	now := s.account.host.now()
 	isForOtherClient := s.isPrivate(st) && st.To != s.jid
 	if isForOtherClient && s.account.privateCopies(st, now).sentTo.has(s.tag) {
 		s.noteReceived(st.ID)
-		return
+		return nil
 	}
 	x := s.extra()
 	if len(x.missed) == maxMissed {
@@ -64,6 +66,7 @@ func (s *Session) expect(m *message, st *push.Stanza) {
 	if o.due != 0 {
 		s.account.tickBy(o.due)
 	}
+	return o
 }
 
 // dueTime returns the value of missed.due for a new message.
@@ -112,7 +115,14 @@ func (s *Session) dropMissed(drop func(*missed) bool) {
 func (s *Session) delivered(st *push.Stanza) *missed {
 	o := s.removeMissed(func(o *missed) bool { return o.ID == st.ID })
 	if o == nil && !st.Archived { // the server has not added the ID
-		o = s.removeMissed(func(o *missed) bool { return hasSameContent(&o.Stanza, st) })
+		o = s.removeMissed(func(o *missed) bool {
+			// A new message can equal an inherited one. Rooms repeat none.
+			isOld := o.inherited && !o.message.isFresh(s.account.host.now())
+			if isOld && (st.Type == push.MessageGroupchat || s.isNewMessage(st)) {
+				return false
+			}
+			return hasSameContent(&o.Stanza, st)
+		})
 	}
 	return o
 }
@@ -266,8 +276,11 @@ func (s *Session) unacknowledged() (list []missed) {
 func (s *Session) inherit(lacking []missed) {
 	for _, o := range lacking {
 		isExpected := func(p *missed) bool { return p.message == o.message }
-		if !slices.ContainsFunc(s.peek().missed, isExpected) {
-			s.expect(o.message, &o.Stanza)
+		if slices.ContainsFunc(s.peek().missed, isExpected) {
+			continue
+		}
+		if added := s.expect(o.message, &o.Stanza); added != nil {
+			added.inherited = true
 		}
 	}
 }

@@ -226,3 +226,18 @@ func TestResumptionWithoutMessage(t *testing.T) {
 		})
 	}
 }
+
+// A new message is no copy of an equal one that the older session has lacked.
+func TestEqualMessageAfterLogin(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		for range 2 {
+			s := w.phone("phone")
+			m := alertOfBot("Door open")
+			w.Message(juliet, "", m)
+			s.ToClient(m)
+			s.FromClient(ack(0))
+			time.Sleep(time.Minute)
+			w.want("phone")
+		}
+	})
+}
