@@ -415,6 +415,12 @@ func (d *device) explains(m *message, ring time.Duration) bool {
 	if m.isSpam && !d.vetoFailed.overlap(m.at, ring) && !d.vetoSkipped.overlap(m.at, ring) {
 		return false
 	}
+	// With a flood, too many events can wait for a failing Store. pushhost then
+	// reports the latest messages for all devices.
+	since := ring - recovery
+	if d.wasFlooded && d.needsStore.overlap(since, ring) && d.storeCalls.overlap(since, ring) {
+		return true
+	}
 	// If a cluster has lost the events of m, it notifies when the queue is
 	// reported again.
 	if d.outages.overlap(m.at, m.at+ackTimeout) && (f.queued || f.fetched) && f.reasons != nil {

@@ -393,13 +393,11 @@ func (s *server) checkClose(e *ending, limit time.Duration) {
 		return
 	}
 	s.checkPrivate(e.err.Error())
-	reasons := []spans{s.process.troubled, s.outages, s.line("pool").full}
+	reasons := []spans{s.process.troubled, s.unrestored, s.outages, s.line("pool").full}
 	for _, err := range e.err.(interface{ Unwrap() []error }).Unwrap() {
 		hasReason := !s.keeper || overlap(e.from, e.to, reasons)
 		if errors.Is(err, push.ErrMisuse) {
-			hasReason = slices.ContainsFunc(s.troubles, func(tr trouble) bool {
-				return tr.looksLike(err)
-			})
+			hasReason = s.process.looksLike(err.Error())
 		}
 		if !hasReason {
 			s.breaks(nil, "Close fails only for a reason", "%v", err)
@@ -407,14 +405,22 @@ func (s *server) checkClose(e *ending, limit time.Duration) {
 	}
 }
 
-// looksLike reports whether Config.Strict can take the trouble for the given
-// mistake of the server. Strict reports mistakes from a process's whole life.
-func (tr trouble) looksLike(mistake error) bool {
-	if strings.Contains(mistake.Error(), "no reply has ever arrived") {
-		return slices.Contains(services, tr.what)
+// looksLike reports whether something in the process's life looks to
+// Config.Strict like the given mistake of the server.
+func (p *process) looksLike(mistake string) bool {
+	switch {
+	case strings.Contains(mistake, "no <a/> has ever reached"):
+		return !p.hasAck
+	case strings.Contains(mistake, "no reply has ever arrived"):
+		isOfService := func(tr trouble) bool { return slices.Contains(services, tr.what) }
+		return slices.ContainsFunc(p.troubles, isOfService)
+	case strings.Contains(mistake, "is not open") && p.endedInRequest:
+		return true
 	}
-	// These troubles hide events from Strict.
-	return tr.what == "cluster" || tr.what == "Quick" && tr.how == "exits"
+	hidesEvents := func(tr trouble) bool {
+		return tr.what == "cluster" || tr.what == "Quick" && tr.how == "exits"
+	}
+	return slices.ContainsFunc(p.troubles, hidesEvents)
 }
 
 // report calls Message or Offline, and checks how long the server has waited.

@@ -169,7 +169,7 @@ func newPlan(seed uint64) *plan {
 
 // chooseLoad adds what matters only with a crowd.
 func (p *plan) chooseLoad(d dice) {
-	p.queryTime = 50 * time.Millisecond
+	p.queryTime = 100 * time.Millisecond
 	if p.seed >= usualSeeds && d.oneIn(300) {
 		p.crowd = 2000
 		p.slots = 64
@@ -187,7 +187,7 @@ func (p *plan) chooseLoad(d dice) {
 		}
 	}
 	if d.oneIn(2) {
-		p.addTrouble(trouble{what: "server", how: "loses a row"}, d.IntN(steps/2))
+		p.addTrouble(trouble{what: "server", how: "loses rows"}, d.IntN(steps/2))
 	}
 }
 

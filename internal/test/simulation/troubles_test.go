@@ -133,11 +133,17 @@ func (s *server) beginTroubles(step int) {
 	for _, tr := range s.troubles {
 		switch {
 		case tr.step != step:
-		case tr.how == "loses a row": // of the crowd's phone that bursts reach last
-			if u := s.users[s.lively]; u.changing == 0 {
-				u.devices[0].delete()
+		case tr.how == "loses rows": // of the crowd's phones that bursts reach last
+			for _, u := range s.users[s.lively:][:1+s.crowd/20] {
+				if u.changing == 0 {
+					u.devices[0].delete()
+				}
 			}
 		case tr.how == "restarts in a burst":
+			// Close cannot send everything to a push service that is far away.
+			far := trouble{what: services[0], how: "is slow", users: len(s.users)}
+			far.delay = 900 * time.Millisecond
+			s.ongoing = append(s.ongoing, &ongoing{far, s.now() + time.Minute})
 			s.burst()
 			s.restart(false, tr.lasts)
 		case tr.what == "server":
@@ -185,6 +191,9 @@ type process struct {
 	// lateVetoes counts the calls of VetoStanza that exceed their time.
 	lateVetoes int
 	startedAt  time.Duration
+	// hasAck is set when a client has acknowledged stanzas, and endedInRequest
+	// when a session has ended while its request was running.
+	hasAck, endedInRequest bool
 	// See keptFailed.
 	keptCalls int
 	keptSince time.Duration
@@ -381,7 +390,10 @@ const maxWriters = 100
 
 // query waits for a healthy database. For Kept, u is nil.
 func (p *process) query(ctx context.Context, method string, u *user) error {
-	if method == "Update" || method == "Keep" {
+	hasHung := func(call *span) bool {
+		return call.to-call.from >= storeTurn && p.now()-call.to < storeTurn
+	}
+	if (method == "Update" || method == "Keep") && !slices.ContainsFunc(u.storeCalls, hasHung) {
 		p.writes++
 		defer func() { p.writes-- }()
 		if p.writes > maxWriters {

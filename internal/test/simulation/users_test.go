@@ -34,6 +34,8 @@ type user struct {
 	archived []archivedMessage // oldest first
 	messages []*message
 	changing int // the requests and removals that the server waits for
+	// wasFlooded is set if the server's flood was for this user.
+	wasFlooded bool
 
 	// activeAt is when something last happened that can need the Store.
 	activeAt time.Duration
@@ -421,6 +423,7 @@ func (u *user) logOut(c *client) {
 func (u *user) end(c *client) {
 	u.note(u, "%s's session ends", c.name)
 	u.activeAt = u.now()
+	u.process.endedInRequest = u.process.endedInRequest || c.asking
 	queue := c.queue
 	u.dropHeld(c)
 	c.session.Close()
@@ -559,6 +562,7 @@ func (u *user) acknowledge(c *client, n int) {
 			u.received(st.message, c)
 		}
 	}
+	u.process.hasAck = true
 	c.acked += uint32(n)
 	c.queue = c.queue[n:]
 	if u.streamManagement {
@@ -663,6 +667,7 @@ func (u *user) flood() {
 	}
 	u.note(u, "a flood arrives")
 	u.flooded = true
+	u.wasFlooded = true
 	u.overflowed()
 	u.arrived(&message{name: "a flood", archived: true, isSpam: true, mayRepeat: true})
 	for range 1030 {
