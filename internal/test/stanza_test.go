@@ -378,11 +378,12 @@ func TestForwardedByRoom(t *testing.T) {
 	mentioned := room
 	mentioned.Details = &Details{RoomID: "r1", Mentions: []Mention{{JID: juliet}}}
 	nothing := func(from string) Stanza {
-		return Stanza{ID: "x", From: from, To: juliet, MessageID: "e1", Archived: true}
+		return Stanza{ID: "x", From: from, To: juliet, MessageID: "e1", Archived: true, NoContent: true}
 	}
 	published := func(from string) Stanza {
 		st := nothing(from)
 		st.Content = ContentEvent
+		st.NoContent = false
 		return st
 	}
 	for _, c := range []struct {
@@ -560,7 +561,7 @@ func TestAsksAfterSignOfReading(t *testing.T) {
 	}
 	old := marker(occupant, Details{Private: true, Target: "g1"})
 	old.History = true
-	state := Stanza{ID: "m2", From: "nurse@example.net/kitchen", To: juliet}
+	state := Stanza{ID: "m2", From: "nurse@example.net/kitchen", To: juliet, NoContent: true}
 	for name, c := range map[string]struct {
 		first Stanza
 		asks  bool
