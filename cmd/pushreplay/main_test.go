@@ -240,12 +240,13 @@ func TestTroubleOmitsOwnMessages(t *testing.T) {
 	in := `{"at":0,"type":"archive-added","user":"juliet@example.com","stanza":{"id":"own","xml":"<message from='juliet@example.com/a' to='romeo@example.net'><body>x</body></message>"}}
 {"at":1000,"type":"archive-added","user":"juliet@example.com","stanza":{"id":"theirs","xml":"<message from='romeo@example.net' to='juliet@example.com'><body>x</body></message>"}}
 {"at":2000,"type":"offline","user":"juliet@example.com","stanza":{"id":"own"}}
+{"at":3000,"type":"archive-added","user":"juliet@example.com","stanza":{"id":"no-to","xml":"<message from='romeo@example.net'><body>x</body></message>"}}
 `
 	status, out, stderr := command(t, in, "-trouble")
 	require.Zero(t, status, stderr)
-	assert.Equal(t, 2, strings.Count(out, "nobody: no registration"), out)
+	assert.Equal(t, 3, strings.Count(out, "nobody: no registration"), out)
 	assert.NotContains(t, out, "#1 ", out)
-	assert.Contains(t, out, "Summary of the selected lines  2 events")
+	assert.Contains(t, out, "Summary of the selected lines  3 events")
 	_, out, _ = command(t, in)
 	assert.Contains(t, out, "#1 ")
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -206,7 +205,7 @@ func (f *filter) startRecord(rec *trace.Record) {
 		f.until.resolve(rec.At, f.zone)
 	}
 	if e, ok := rec.Event.(push.ArchiveAdded); ok {
-		to, _, _ := strings.Cut(cmp.Or(e.Stanza.To, e.Stanza.From), "/")
+		to, _, _ := strings.Cut(e.Stanza.To, "/")
 		f.ownMessage = to != "" && to != e.Account
 	} else if rec.Event != nil {
 		f.ownMessage = false

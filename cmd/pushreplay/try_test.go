@@ -41,7 +41,7 @@ func TestTryPolicy(t *testing.T) {
 			raise(push.StanzaQueued{
 				Session: id, Stanza: push.Stanza{
 					ID: fmt.Sprint("t", i), From: "romeo@example.net", To: id.Account,
-					Class: push.ClassPlain,
+					Class: push.ClassPlain, NoContent: true,
 				},
 			})
 			time.Sleep(5 * time.Second)
