@@ -178,13 +178,17 @@ func ExampleReadStanza() {
 }
 
 // A host that has parsed a stanza itself calls Classify with the properties of
-// the stanza.
+// the stanza. It also sets Content and NoContent, because otherwise each
+// receipt and each chat state would wake the device.
 func ExampleClassify() {
+	features := push.Features{Type: "chat", Encrypted: true}
 	st := push.Stanza{
-		ID:    "archive-id-8",
-		From:  "romeo@example.net/orchard",
-		To:    "juliet@example.com",
-		Class: push.Classify(push.Features{Type: "chat", Encrypted: true}),
+		ID:        "archive-id-8",
+		From:      "romeo@example.net/orchard",
+		To:        "juliet@example.com",
+		Class:     push.Classify(features),
+		Content:   features.Content(),
+		NoContent: features.Content() == push.ContentNone,
 	}
 	fmt.Println(st.Class)
 	// Output: important
