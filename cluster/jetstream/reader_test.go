@@ -461,18 +461,15 @@ func TestLogOfOlderVersion(t *testing.T) {
 	})
 	asBefore(t, conn)
 	logIn(t, a)
-	// Until the node has noticed the change, which can take long on a busy
-	// machine.
-	for try := 0; ; try++ {
-		began := time.Now()
-		for i := range 20 {
-			handle(t, a, message(fmt.Sprint(try, "-", i)))
-		}
-		if time.Since(began) < 5*time.Second {
-			break
-		}
-		require.Less(t, try, 20,
-			"20 events would take ten seconds, with nobody who says that there is something")
+	require.Eventually(t, func() bool {
+		return !a.settings.republishes.Load()
+	}, time.Minute, 10*time.Millisecond, "the node has not noticed the change")
+	announced, err := conn.SubscribeSync(a.names.newEvents(partition.Of(juliet, a.cfg.Partitions)))
+	require.NoError(t, err)
+	for i := range 20 {
+		handle(t, a, message(fmt.Sprint(i)))
+		_, err := announced.NextMsg(time.Minute)
+		require.NoError(t, err, "event %d was not announced to its owner", i)
 	}
 	join(t, conn, "b", acceptAll)
 	require.Eventually(t, func() bool {

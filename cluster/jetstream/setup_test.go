@@ -2,13 +2,11 @@ package jetstream
 
 import (
 	"bufio"
-	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -66,15 +64,7 @@ func TestJoinBadConnection(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	c := dial(t, ownNATS(t, func(o *server.Options) { o.JetStream = false }))
-	// Join tries until its time is up. On a busy machine, that can be before
-	// the first answer.
-	var err error
-	for within := time.Second; within < time.Minute; within *= 2 {
-		err = joinErr(t, within, c, "a")
-		if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, nats.ErrTimeout) {
-			break
-		}
-	}
+	err := joinErr(t, 5*time.Second, c, "a") // Join tries until its time is up
 	require.ErrorIs(t, err, ErrUnreachable)
 	assert.ErrorContains(t, err, "NATS has no JetStream, or it is not ready")
 	c.Close()

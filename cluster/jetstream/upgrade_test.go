@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"os/exec"
@@ -16,65 +17,49 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 )
 
-// TestRollingUpgrade upgrades nodes one by one under load. While one node runs
-// the old version, the others must write data that it can read. Nothing may be
-// lost. An old node that starts too late, or that continues after all others
-// were upgraded, must report that and change nothing.
-//
-// The old program is this one or, with PUSH_CLUSTER_OLD=COMMIT, the one of an
-// earlier commit. The upgraded nodes then continue with its data.
+// TestRollingUpgrade starts a cluster with the program of an earlier commit,
+// and upgrades its nodes one by one under load. While one node runs the old
+// version, the others must write data that it can read. Nothing may be lost.
+// PUSH_CLUSTER_OLD=COMMIT selects another commit.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	later := partition.Version + 1
-	old := ""
-	if commit := os.Getenv("PUSH_CLUSTER_OLD"); commit != "" {
-		old = programOf(t, commit)
+	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
+	old := programOf(t, cmp.Or(os.Getenv("PUSH_CLUSTER_OLD"), "181dc785"))
+	for _, p := range f.procs {
+		p.cfg.Program = old
 	}
-	f := newFleet(t, 3, func(c *childConfig) { c.Lease, c.Program = time.Second, old }, nil)
 	f.start()
 	f.owned()
 	l := f.load(60, 3, 5*time.Millisecond)
-	upgrade := func(p *proc) {
-		p.cfg.Version, p.cfg.Program = later, ""
-		p.start()
-		f.owned()
-	}
-	written := func(p *proc) int {
-		st, err := p.status()
-		if err != nil {
-			return 0
-		}
-		return st.Version
-	}
 	for _, p := range f.procs[:2] {
 		p.leave()
-		upgrade(p)
-		assert.Equal(t, partition.First, written(p),
+		p.startUpgraded()
+		assert.Equal(t, partition.First, p.writtenVersion(),
 			"a node must write the first version while old nodes exist")
 	}
+	f.procs[2].leave()
+	f.procs[2].startUpgraded()
+	awaitLaterVersion(t, f.procs)
+	time.Sleep(500 * time.Millisecond)
+	l.end(t)
+}
 
-	last := f.procs[2]
-	if old != "" { // the older version does not support the rest of this test
-		last.leave()
-		upgrade(last)
-		for _, p := range f.procs {
-			require.Eventually(t, func() bool {
-				return written(p) == later
-			}, time.Minute, 50*time.Millisecond, "the nodes did not switch to the later version")
-		}
-		time.Sleep(500 * time.Millisecond)
-		l.end(t)
-		return
-	}
-
-	// The last process is suspended for so long that the others continue
-	// without it.
-	last.signal(syscall.SIGSTOP)
+// TestOutdatedNode suspends the last old node for so long that the upgraded
+// nodes continue without it, in a later format. When the old node continues or
+// starts again, it must report that it is outdated, and change nothing.
+func TestOutdatedNode(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
+	f.start()
+	f.owned()
 	for _, p := range f.procs[:2] {
-		require.Eventually(t, func() bool {
-			return written(p) == later
-		}, time.Minute, 50*time.Millisecond, "the nodes did not switch to the later version")
+		p.leave()
+		p.startUpgraded()
 	}
+	l := f.load(60, 3, 5*time.Millisecond)
+	last := f.procs[2]
+	last.signal(syscall.SIGSTOP)
+	awaitLaterVersion(t, f.procs[:2])
 	time.Sleep(500 * time.Millisecond) // so that some of it is in the log
 	last.signal(syscall.SIGCONT)
 	require.Eventually(t, func() bool {
@@ -90,10 +75,41 @@ func TestRollingUpgrade(t *testing.T) {
 	err = last.tryStart()
 	require.Error(t, err, "an outdated program has joined the cluster")
 	assert.Contains(t, err.Error(), "later version of this program; upgrade this node")
-	upgrade(last)
-	assert.Equal(t, later, written(last))
+	last.startUpgraded()
+	assert.Equal(t, laterVersion, last.writtenVersion())
 	time.Sleep(500 * time.Millisecond)
 	l.end(t)
+}
+
+// laterVersion is the data format that an upgraded process claims to know.
+var laterVersion = partition.Version + 1
+
+// startUpgraded starts the process with today's program and laterVersion.
+func (p *proc) startUpgraded() {
+	p.cfg.Program = ""
+	p.cfg.Version = laterVersion
+	p.start()
+	p.f.owned()
+}
+
+// writtenVersion returns the data format that the process writes. It returns 0
+// if there is no answer.
+func (p *proc) writtenVersion() int {
+	st, err := p.status()
+	if err != nil {
+		return 0
+	}
+	return st.Version
+}
+
+// awaitLaterVersion waits until the processes write laterVersion.
+func awaitLaterVersion(t *testing.T, procs []*proc) {
+	t.Helper()
+	for _, p := range procs {
+		require.Eventually(t, func() bool {
+			return p.writtenVersion() == laterVersion
+		}, time.Minute, 50*time.Millisecond, "the nodes did not switch to the later version")
+	}
 }
 
 // programOf builds this test from the given commit.
@@ -101,7 +117,7 @@ func programOf(t *testing.T, commit string) string {
 	t.Helper()
 	dir := t.TempDir()
 	build := exec.CommandContext(t.Context(), "sh",
-		"-c", `git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1" && cd "$1/cluster/jetstream" && go test -c -o old.test .`,
+		"-c", `git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1" && cd "$1/cluster/jetstream" && go test -c -vet=off -o old.test .`,
 		commit, dir)
 	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -204,6 +204,7 @@ func TestSimulationFinds(t *testing.T) {
 // must contain the registrations that were enabled just before the change, and
 // the messages that were accepted before the nodes noticed it.
 func TestSimulationOfEditedLog(t *testing.T) {
+	testenv.Slow(t)
 	accepted, refused := 0, 0
 	for seed := range uint64(seeds(5, 50)) {
 		s := newSimulation(simConfig{
@@ -348,6 +349,7 @@ func overload(seed uint64, longest time.Duration) (needless, of int, failures []
 // TestSimulationOfOverload checks that on overloaded machines at most one of 20
 // phones is notified although it is connected to a live node.
 func TestSimulationOfOverload(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("takes a second")
 	}
