@@ -169,7 +169,7 @@ func (a *aloneDecider) reportPending() {
 	if idle {
 		return
 	}
-	ctx, cancel := context.WithTimeout(a.n.ctx, timing.AppendFor)
+	ctx, cancel := context.WithTimeout(a.n.ctx, timing.AppendAlone)
 	defer cancel()
 	// Check whether the log answers. If it does not, the next call tries again.
 	_, _, err := a.n.tail(ctx, 0, answerTimeout(a.timeouts))

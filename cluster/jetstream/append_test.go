@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
 // TestAppender checks that events that are added while a group is in flight
@@ -101,4 +102,15 @@ func TestAppender(t *testing.T) {
 	_, err = conn.Request("log.0", []byte("1"), time.Minute) // arrives after all groups
 	require.NoError(t, err)
 	assert.Zero(t, ended.Load())
+}
+
+// TestAppendOutlastsElection adds up the timeouts of an append whose leader is
+// cut off. The last try must begin when NATS has elected another leader.
+func TestAppendOutlastsElection(t *testing.T) {
+	var lastTry, now time.Duration
+	for missed := timeouts(0); now < timing.AppendFor; missed++ {
+		lastTry = now
+		now += answerTimeout(missed)
+	}
+	assert.Greater(t, lastTry, timing.Election)
 }

@@ -14,15 +14,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests clusters whose processes are killed, suspended, cut off or
 // replaced.
 
-// TestKill kills whole processes one after another, like kill -9. No accepted
-// event may be lost. A phone that was connected to the killed process must be
-// notified within ten seconds. Meanwhile other clients enable push.
+// failover limits the time from a kill until the other nodes work again. If the
+// votes of an election are split, the NATS servers need a second one.
+const failover = 2 * timing.Election
+
+// TestKill kills the process whose NATS server leads the log, like kill -9. No
+// accepted event may be lost. A phone that was connected to the killed process
+// must be notified. Meanwhile other clients enable push.
 func TestKill(t *testing.T) {
 	t.Parallel() // mostly waits for leases and elections
 	f := newFleet(t, 3, nil, nil)
@@ -31,7 +36,7 @@ func TestKill(t *testing.T) {
 	l := f.load(200, 4, 5*time.Millisecond)
 	var times []time.Duration
 	for round := range rounds(50) {
-		victim := round % len(f.procs)
+		victim := f.leader()
 		account := fmt.Sprintf("victim%d@example.com", round)
 		id := push.SessionID{Account: account, ID: "s1"}
 		f.procs[victim].must(t, push.SessionOpen{Session: id, JID: account + "/phone"})
@@ -63,9 +68,7 @@ func TestKill(t *testing.T) {
 	if !testenv.Full {
 		return // the speed depends more on the machine than on the code
 	}
-	// About 10 s on an idle machine, because the NATS servers need up to 9 s
-	// for an election.
-	assert.Less(t, times[len(times)-1], 20*time.Second)
+	assert.Less(t, times[len(times)-1], failover)
 }
 
 // enableAfterKill lets clients enable push at the two other processes, while
@@ -92,7 +95,7 @@ func enableAfterKill(f *fleet, round, victim int) {
 			}
 			// Otherwise the time depends more on the machine than on the code.
 			if testenv.Full {
-				assert.Less(t, time.Since(began), 6*time.Second)
+				assert.Less(t, time.Since(began), failover)
 			}
 			others[1-i%2].must(t, messageTo(account, "m1"))
 		})
@@ -181,8 +184,8 @@ func TestOverloadedNodes(t *testing.T) {
 
 // TestNotifiedAfterKill kills a process to which 100 phones are connected. Each
 // of them must be notified of a message that arrives right afterwards, 99 of
-// them within ten seconds. Phones that are connected to other processes must
-// not be notified.
+// them within the time of a failover. Phones that are connected to other
+// processes must not be notified.
 func TestNotifiedAfterKill(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 3, nil, nil)
@@ -201,7 +204,7 @@ func TestNotifiedAfterKill(t *testing.T) {
 	assert.LessOrEqual(t, needless, len(others)/20)
 	// Otherwise the time depends more on the machine than on the code.
 	if testenv.Full {
-		assert.Less(t, after[len(after)*98/100], 10*time.Second)
+		assert.Less(t, after[len(after)*98/100], failover)
 	}
 }
 

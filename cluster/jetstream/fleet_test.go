@@ -136,6 +136,11 @@ func child(text string) {
 		st, _ := node.Inspect(r.Context(), r.URL.Query().Get("account"))
 		_ = json.NewEncoder(w).Encode(len(st.Sessions))
 	})
+	http.HandleFunc("/leader", func(w http.ResponseWriter, r *http.Request) {
+		if s, err := node.js.Stream(r.Context(), node.names.stream); err == nil {
+			fmt.Fprint(w, s.CachedInfo().Cluster.Leader)
+		}
+	})
 	http.HandleFunc("/close", func(w http.ResponseWriter, r *http.Request) {
 		err := node.Close(r.Context())
 		_ = json.NewEncoder(w).Encode(fmt.Sprint(err))
@@ -455,6 +460,20 @@ func (p *proc) sessions(account string) (n int) {
 	defer resp.Body.Close()
 	_ = json.NewDecoder(resp.Body).Decode(&n)
 	return n
+}
+
+// leader waits until the log has a leader, and returns the index of the
+// leader's process.
+func (f *fleet) leader() (index int) {
+	f.t.Helper()
+	require.EventuallyWithT(f.t, func(c *assert.CollectT) {
+		resp, err := http.Get("http://" + f.procs[0].url() + "/leader")
+		require.NoError(c, err)
+		defer resp.Body.Close()
+		_, err = fmt.Fscanf(resp.Body, "n%d", &index)
+		require.NoError(c, err)
+	}, time.Minute, 50*time.Millisecond, "the log has no leader")
+	return index
 }
 
 // must passes an event to one process after another until one accepts it, as a

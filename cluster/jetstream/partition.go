@@ -266,7 +266,11 @@ func (l *localPartition) handleResult(err error) (again bool) {
 			l.failingSince = time.Now()
 		}
 		l.failedTries++
-		if time.Since(l.sentAt) < timing.AppendFor && !l.abandoned {
+		limit := timing.AppendFor
+		if l.n.alone != nil {
+			limit = timing.AppendAlone
+		}
+		if time.Since(l.sentAt) < limit && !l.abandoned {
 			return true
 		}
 	}

@@ -2,10 +2,6 @@
 // It is for hosts without their own NATS. A single server stores the data of
 // one machine in files. Three connected servers form a cluster without any
 // other software.
-//
-// Servers in a cluster elect a new leader if they have not received a message
-// from the old one for 2 to 4 seconds. By default, NATS takes 4 to 9 seconds.
-// This setting applies to all NATS servers in the process.
 package embedded
 
 import (
@@ -275,9 +271,6 @@ func (cfg Config) copies() int64 {
 
 // run starts the server and connects to it.
 func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
-	if cfg.Cluster != "" {
-		shortenElections()
-	}
 	s, err := server.NewServer(o)
 	if err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)

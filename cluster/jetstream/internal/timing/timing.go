@@ -8,8 +8,8 @@
 //
 //	0 s      Events for B's accounts still enter the log. Nobody decides them.
 //	         If B's NATS server was the leader of the log, no event is accepted
-//	         until the other servers have elected a new leader. That takes 2 to
-//	         4 s with package embedded, and otherwise 4 to 9 s.
+//	         until the other servers have elected a new leader. That takes 4 to
+//	         9 s. The takeover below waits for the new leader.
 //	2 s      The other nodes have received no heartbeat from B for half a lease,
 //	         and send it a request. NATS replies that nobody is listening
 //	         (Silence).
@@ -103,8 +103,12 @@ const (
 	// several timeouts in a row.
 	AnswerLongest = 8 * Answer
 	// AppendFor is how long a node repeats an append before Handle reports that
-	// the log does not answer. It is longer than an election.
-	AppendFor = 2 * AnswerLongest
+	// the log does not answer. A try that was sent to a lost leader can waste
+	// AnswerLongest, and another try must follow it after the election.
+	AppendFor = 2 * Election
+	// AppendAlone replaces AppendFor with Config.Alone. It is shorter, because
+	// the node notifies the phone itself when it gives up.
+	AppendAlone = 2 * AnswerLongest
 	// StaleLeader is how long an owner ignores answers with an older state of
 	// the log than it has already seen. Such an answer can come from a former
 	// leader that does not know that it was replaced. For the same time, a node
