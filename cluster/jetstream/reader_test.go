@@ -456,9 +456,15 @@ func TestLogOfOlderVersion(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
 	conn := newNATS(t)
+	republishes := func() bool { return logOf(t, conn).CachedInfo().Config.RePublish != nil }
+	require.NoError(t, joinErr(t, time.Minute, conn, "a")) // creates the log
+	asBefore(t, conn)
 	a := join(t, conn, "a", acceptAll, func(c *Config) {
 		c.Wait, c.Lease = true, time.Second
 	})
+	// A node adds the setting once, in the background. Only after that can the
+	// test remove the setting for good.
+	require.Eventually(t, republishes, time.Minute, 10*time.Millisecond)
 	asBefore(t, conn)
 	logIn(t, a)
 	require.Eventually(t, func() bool {
@@ -472,9 +478,7 @@ func TestLogOfOlderVersion(t *testing.T) {
 		require.NoError(t, err, "event %d was not announced to its owner", i)
 	}
 	join(t, conn, "b", acceptAll)
-	require.Eventually(t, func() bool {
-		return logOf(t, conn).CachedInfo().Config.RePublish != nil
-	}, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, republishes, time.Minute, 10*time.Millisecond)
 	for i := range 20 {
 		handle(t, a, message(fmt.Sprint("again ", i)))
 	}
