@@ -524,5 +524,10 @@ func (a *accountState) freeTag() (tag uint8) {
 			m.sentTo.remove(tag)
 		}
 	}
+	for _, s := range a.sessions {
+		for m := range s.messagesToPassOn {
+			m.sentTo.remove(tag)
+		}
+	}
 	return tag
 }

@@ -225,16 +225,17 @@ func (s *Session) reportBeforeLeaving() {
 // R1). But the new connection can end before the client has fetched anything.
 // So the new session expects the messages that the older one lacks.
 
-// lacking returns the messages that the selected sessions have not received. It
-// omits the queue of a disconnected session, which has notified the device. It
-// locks a.mu, and a can be nil.
+// lacking returns the messages that the newest of the selected sessions has not
+// received. That session has inherited those of the older ones. lacking omits
+// the queue of a disconnected session, which has notified the device. It locks
+// a.mu, and a can be nil.
 func (a *accountState) lacking(selects func(*Session) bool) (list []missed) {
 	if a == nil {
 		return nil
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, s := range slices.Clone(a.sessions) {
+	for _, s := range slices.Backward(a.sessions) {
 		if !selects(s) {
 			continue
 		}
@@ -244,8 +245,43 @@ func (a *accountState) lacking(selects func(*Session) bool) (list []missed) {
 		for _, o := range s.peek().missed {
 			list = append(list, *o)
 		}
+		return list
 	}
-	return list
+	return nil
+}
+
+// messagesToPassOn yields the messages that a newer session can inherit from s.
+func (s *Session) messagesToPassOn(yield func(*message) bool) {
+	for _, o := range s.peek().missed {
+		if !yield(o.message) {
+			return
+		}
+	}
+	if s.disconnected {
+		return
+	}
+	for i := range s.entries {
+		if e := &s.entries[i]; e.message != nil && e.mayAlert && !yield(e.message) {
+			return
+		}
+	}
+}
+
+// noteFetched is called when the client has acknowledged an old message with
+// the given ID. A client can fetch messages before it enables push, and so
+// before its session inherits them.
+func (s *Session) noteFetched(id string) {
+	s.removeMissed(func(o *missed) bool { return o.ID == id })
+	for _, other := range s.account.sessions {
+		if other == s {
+			continue
+		}
+		for m := range other.messagesToPassOn {
+			if m.id == id {
+				m.sentTo.add(s.tag)
+			}
+		}
+	}
 }
 
 // unacknowledged returns the messages in the queue that can alert the user. It

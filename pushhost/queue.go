@@ -182,6 +182,9 @@ func (s *Session) confirm(n int) {
 			continue
 		}
 		e.message.received = true
+		if e.isResult() {
+			s.noteFetched(e.message.id)
+		}
 		if s.account.host.listsReceived() && (e.mayAlert || e.isResult()) {
 			s.noteReceived(s.ensureID(e))
 		}

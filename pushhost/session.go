@@ -159,8 +159,8 @@ func (h *Host) Open(c Client) *Session {
 	if c.State == nil {
 		a.raise(push.SessionOpen{Session: s.ID(), JID: s.jid, Client: c.ID})
 	}
+	s.tag = a.freeTag() // while the replaced session still has its messages
 	a.endReplaced(s)
-	s.tag = a.freeTag()
 	a.sessions = append(a.sessions, s)
 	if c.State != nil {
 		s.restore(&c, &saved, queued)

@@ -209,6 +209,49 @@ func TestShortLogin(t *testing.T) {
 	}
 }
 
+// The phone's first connection is dead, but the server does not close it. A
+// message in its queue rings unless a later session has fetched it.
+func TestLoginBesideDeadSession(t *testing.T) {
+	login := func(w *world, resource, id string) *pushhost.Session {
+		s := w.Open(pushhost.Client{JID: juliet + "/" + resource, ID: id})
+		s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+		return s
+	}
+	for name, c := range map[string]struct {
+		id      string // of the client
+		answers []pushhost.XML
+		want    []string
+	}{
+		"acknowledges, then enables": {"", []pushhost.XML{ack(1), enable("phone")}, nil},
+		"enables, then acknowledges": {"", []pushhost.XML{enable("phone"), ack(1)}, nil},
+		"only enables":               {"", []pushhost.XML{enable("phone")}, []string{"phone"}},
+		"client ID, acknowledges":    {"c", []pushhost.XML{ack(1)}, nil},
+		"client ID, no answer":       {"c", nil, []string{"phone"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				dead := login(w, "first", c.id)
+				dead.FromClient(enable("phone"))
+				laptop := w.login("laptop")
+				m := w.chat("1", dead, laptop)
+				laptop.FromClient(ack(1))
+				time.Sleep(15 * time.Second)
+				laptop.Close() // the next session gets its tag
+
+				s := login(w, "second", c.id)
+				s.ToClient(result("", "1", m))
+				for _, answer := range c.answers {
+					s.FromClient(answer)
+				}
+				s.Disconnected()
+				w.want(c.want...)
+				login(w, "third", c.id).Disconnected()
+				w.want()
+			})
+		})
+	}
+}
+
 // A resumption does not deliver a message that is not in the queue.
 func TestResumptionWithoutMessage(t *testing.T) {
 	cfg := push.Config{Policy: push.Policy{DelayImportant: true, Delay: time.Minute}}
