@@ -495,6 +495,7 @@ func (s *State) notifyOfLost(a *account, h *location, end *Decided, out *Out) {
 			continue
 		}
 		st.Archived = st.Archived || !m.Room
+		st.NotQueued = true
 		ev := push.AckDelayed{Session: session, Stanzas: []push.Stanza{st}}
 		d := Decided{Number: m.Number, At: s.now, Event: ev, Origin: end.Origin, vetoes: m.Vetoes}
 		s.handle(a, &d, out)

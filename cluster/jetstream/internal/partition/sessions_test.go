@@ -436,6 +436,16 @@ func TestOvertakingMessageIsQueuedLater(t *testing.T) {
 	assert.Equal(t, []string{"m1"}, s.notified)
 }
 
+// A resumption does not deliver a message that has never reached the queue.
+func TestOvertakingMessageOutlastsResumption(t *testing.T) {
+	s := newStory(t)
+	s.happens(nodeA, fromRomeo("m1"))
+	s.happens(nodeB,
+		push.HibernationStart{Session: julietsPhone, Received: &push.Received{}},
+		push.HibernationEnd{Session: julietsPhone})
+	assert.NotEmpty(t, s.Undelivered())
+}
+
 // TestMessageBeforeLogin logs out of a session that began after a message. The
 // client has received the message in its previous session.
 func TestMessageBeforeLogin(t *testing.T) {
