@@ -44,10 +44,10 @@ func TestTimeoutsOfSeveralAccounts(t *testing.T) {
 			}
 			return nil
 		})
-		for range 2 { // the timer has stopped before the second time
+		for round := range 2 { // the timer has stopped before the second time
 			var want []time.Time
 			for i := range 3 {
-				s := w.Open(pushhost.Client{JID: fmt.Sprintf("u%d@example.com/phone", i)})
+				s := w.Open(pushhost.Client{JID: fmt.Sprintf("u%d@example.com/%d", i, round)})
 				s.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
 				s.ToClient(said("romeo", "1", "Hi"))
 				want = append(want, time.Now().Add(w.AckTimeout))
