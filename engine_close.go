@@ -89,15 +89,14 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 	reserved := min(end.Sub(now)/10, time.Second) // for the Store
 	if e.keeper != nil {
 		reserved = min(end.Sub(now)/4, 5*time.Second)
-		// The next Engine repeats a canceled publish, so its phone can ring
-		// twice. A publish must not begin if its reply would come too late.
-		var timer *time.Timer
-		setTimer(&timer, end.Sub(now)-2*reserved, e.dispatcher.stopSending)
-		defer timer.Stop()
 	}
 	sending, stop := context.WithDeadline(ctx, end.Add(-reserved))
 	defer stop()
-	e.sendPending(sending)
+	if e.keeper == nil {
+		e.sendPending(sending)
+	} else {
+		e.sendUntil(sending, end.Add(-2*reserved))
+	}
 	e.dispatcher.stopSending()
 	e.ops.wait(sending) // a retry may just have begun
 	e.dispatcher.cancelPublishes()
@@ -111,8 +110,24 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 	// The results of the last publishes are usually recorded at once. But other
 	// operations can hang, so Close does not wait long for them.
 	e.waitForOps(storing, reserved/4)
+	e.endStoreCalls() // they must occupy neither an account nor the slots
 	e.storeSnapshots(storing)
 	e.waitForOps(storing, reserved/4)
+}
+
+// sendUntil is like sendPending, but begins no publish after the time last. Its
+// reply might come too late, and the next Engine would then repeat it. While the
+// last replies are on their way, sendUntil already uses the Keeper.
+func (e *Engine) sendUntil(ctx context.Context, last time.Time) {
+	beginning, stop := context.WithDeadline(ctx, last)
+	defer stop()
+	e.sendPending(beginning)
+	if beginning.Err() == nil {
+		return
+	}
+	e.dispatcher.stopSending()
+	e.storeSnapshots(ctx)
+	e.sendPending(ctx) // for the replies, and for events that wait for the Store
 }
 
 // waitForOps waits until no operation is running, but not longer than limit.

@@ -219,8 +219,6 @@ func (en *entry) estimatedSize() (size int) {
 // that, or after half of the time until the deadline of ctx. storeSnapshots
 // returns when ctx ends, even if it has not stored everything.
 func (e *Engine) storeSnapshots(ctx context.Context) {
-	// Other calls must occupy neither an account nor the slots.
-	e.endStoreCalls()
 	end, _ := ctx.Deadline()
 	isDone := e.updateSnapshots(ctx, time.Until(end)/2) == 0
 	left := e.selectHistories()
@@ -248,7 +246,7 @@ func (e *Engine) selectHistories() int {
 	}
 	var all []candidate
 	for en := range e.accounts {
-		if !e.needsSnapshot(en) && en.hasHistory(e.now()) {
+		if en.stored.forHistory || !e.needsSnapshot(en) && en.hasHistory(e.now()) {
 			all = append(all, candidate{en, en.lastRemembered, en.estimatedSize()})
 		}
 	}

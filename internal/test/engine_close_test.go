@@ -693,3 +693,18 @@ func TestCloseReportsMissingReply(t *testing.T) {
 		})
 	}
 }
+
+// A missing reply must not leave too little time for the other accounts.
+func TestCloseStoresWhileItWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		store := double.NewStore(double.Slow(700*time.Millisecond, "Keep")).Full()
+		e := newEngine(t, Config{Publisher: &svc, Store: store})
+		sleeping(t, e, users(150)...)
+		svc.SetReply(silent)
+		raise(t, e, message("m1"), juliet)
+		assert.EqualError(t, closeWithin(t, e, 8*time.Second), "push: closed with 0 "+
+			"notifications unsent; 1 publishes had no reply yet, so their phones may ring twice")
+		pass(time.Minute)
+	})
+}
