@@ -186,7 +186,8 @@ type Keeper interface {
 	// The state is an encoded Account. It can contain the text of messages if
 	// the policy lets push services see it. A Store that encrypts registrations
 	// should encrypt it too. The state can contain any bytes, and needs room
-	// for 1 MiB. Keep must store a longer state whole, or return an error.
+	// for 1 MiB. Keep must store a longer state whole, or return an error that
+	// wraps ErrUnstorable.
 	//
 	// If Store.Remove is called with a Key that has no Service, it deletes the
 	// account's state too, even if there is no registration. Any other call of

@@ -28,6 +28,7 @@ func Keeper(t *testing.T, newKeeper func(t *testing.T) push.Keeper) {
 		{"stored state is returned", keptComesBack},
 		{"any bytes and account names are stored", keptVerbatim},
 		{"the longest accounts are kept", keptLongAccounts},
+		{"a very long state is kept whole or refused", keptLongState},
 		{"a later state replaces the earlier one", keptReplaced},
 		{"nil deletes the state", keptForgotten},
 		{"each of many accounts is returned once", keptMany},
@@ -126,6 +127,7 @@ func keptVerbatim(t *keeperTest) {
 		t.keep(name, bytes.Clone(state))
 	}
 	t.want(want)
+	t.keep("large", nil) // later subtests need not read it
 }
 
 func keptLongAccounts(t *keeperTest) {
@@ -135,15 +137,28 @@ func keptLongAccounts(t *keeperTest) {
 		want[name] = []byte(end)
 		t.keep(name, []byte(end))
 	}
-	longest := letters(bareJIDBytes - len(t.suffix))
-	err := t.Keep(context.Background(), t.account(longest), []byte("state"))
-	if err == nil {
-		want[longest] = []byte("state")
-	} else if !errors.Is(err, push.ErrUnstorable) {
-		t.Errorf("Keep with an account of %d bytes: got %v, "+
-			"want nil or an error that wraps push.ErrUnstorable", bareJIDBytes, err)
-	}
+	t.keepIfStorable(want, letters(bareJIDBytes-len(t.suffix)), []byte("state"))
 	t.want(want)
+}
+
+func keptLongState(t *keeperTest) {
+	want := map[string][]byte{}
+	t.keepIfStorable(want, "romeo", make([]byte, 2*stateBytes+1))
+	t.want(want)
+	t.keep("romeo", nil) // later subtests need not read it
+}
+
+// keepIfStorable stores a state and adds it to want, unless the Keeper refuses
+// it as too long.
+func (t *keeperTest) keepIfStorable(want map[string][]byte, name string, state []byte) {
+	t.Helper()
+	err := t.Keep(context.Background(), t.account(name), bytes.Clone(state))
+	if err == nil {
+		want[name] = state
+	} else if !errors.Is(err, push.ErrUnstorable) {
+		t.Errorf("Keep(%s, %d bytes): got %v, want nil or an error that wraps push.ErrUnstorable",
+			quoteEnd(t.account(name)), len(state), err)
+	}
 }
 
 func keptReplaced(t *keeperTest) {

@@ -25,6 +25,7 @@ var keeperFaults = map[string]string{
 	"invalid UTF-8 is replaced":                 "any bytes and account names are stored",
 	"accounts are case-insensitive":             "any bytes and account names are stored",
 	"states are cut at 512 KiB":                 "any bytes and account names are stored",
+	"states are cut at 1 MiB":                   "a very long state is kept whole or refused",
 	"accounts are cut at 255 bytes":             "the longest accounts are kept",
 	"the first state is never replaced":         "a later state replaces the earlier one",
 	"states are appended":                       "a later state replaces the earlier one",
@@ -89,6 +90,9 @@ func (k *faultyKeeper) Keep(ctx context.Context, account string, state []byte) e
 	}
 	if k.is("states are cut at 512 KiB") {
 		state = state[:min(len(state), 512<<10)]
+	}
+	if k.is("states are cut at 1 MiB") {
+		state = state[:min(len(state), 1<<20)]
 	}
 	if k.is("Keep is not atomic") {
 		all := maps.Clone(k.states)
