@@ -14,6 +14,7 @@ import (
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -590,4 +591,13 @@ func (c *eventCheck) checkIDIsUnique(st *Stanza) {
 			cutID(st.ID))
 	}
 	texts[st.ID] = sum
+}
+
+func init() {
+	probe.NoteSlip = func(dispatcher, event any, account string) string {
+		d := Decision{Account: account, Reason: ReasonNoRegistration}
+		d.Detail = slipOf(event.(Event), &d)
+		dispatcher.(*Dispatcher).logSlip(&d)
+		return d.Detail
+	}
 }

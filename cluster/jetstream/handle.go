@@ -10,6 +10,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/line"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/redact"
 )
 
@@ -56,7 +57,7 @@ func (n *Node) accept(ctx context.Context, ev push.Event) (push.Decision, error)
 	_, isEnable := ev.(push.PushEnable)
 	l := n.partitionOf(account)
 	if l.canSkip(ev, account) {
-		return n.keepLocal(account), nil
+		return n.keepLocal(ev, account), nil
 	}
 	if err := n.whyStopped(); err != nil {
 		return d, err
@@ -77,7 +78,7 @@ func (n *Node) accept(ctx context.Context, ev push.Event) (push.Decision, error)
 	case err != nil:
 		return d, err
 	case c == nil:
-		return n.keepLocal(account), nil
+		return n.keepLocal(ev, account), nil
 	case c.tooLarge:
 		return d, errTooLarge
 	case !c.awaitLog(ctx):
@@ -113,9 +114,10 @@ func (n *Node) HandleTo(ctx context.Context, ev push.Event, d *push.Decision) er
 var _ push.EventHandler = (*Node)(nil)
 
 // keepLocal returns the Decision on an event that does not leave this node.
-func (n *Node) keepLocal(account string) push.Decision {
+func (n *Node) keepLocal(ev push.Event, account string) push.Decision {
 	n.counts.kept.Add(1)
-	return push.Decision{Account: account, Reason: push.ReasonNoRegistration}
+	slip := probe.NoteSlip(n.dispatcher, ev, account)
+	return push.Decision{Account: account, Reason: push.ReasonNoRegistration, Detail: slip}
 }
 
 // enable implements Handle for a PushEnable, and reports its failure. If the

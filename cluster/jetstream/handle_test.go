@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -555,4 +556,32 @@ func TestRepeatedRemoval(t *testing.T) {
 	require.NoError(t, err)
 	assert.Empty(t, d.Changes)
 	assert.Len(t, handle(t, n, disable).Changes, 1)
+}
+
+// TestMisspelledAccount checks that a node names the slip, although the event
+// never reaches an owner.
+func TestMisspelledAccount(t *testing.T) {
+	var out syncBuffer
+	cfg := Config{Partitions: 1, Lease: time.Second}
+	cfg.Push.Logger = slog.New(slog.NewTextHandler(&out, nil))
+	n := only(t, cfg)
+	// A node that is behind passes all events to their owners.
+	local := func(ev push.Event) (d push.Decision) {
+		require.Eventually(t, func() bool {
+			d, _ = n.Handle(t.Context(), ev)
+			return d.Reason == push.ReasonNoRegistration
+		}, time.Minute, 10*time.Millisecond)
+		return d
+	}
+	assert.Empty(t, local(message("m1")).Detail)
+
+	const account = "Juliet@example.com"
+	var ev push.Event = messageTo(account, "m1")
+	assert.Contains(t, local(ev).Detail, "lower case")
+	assert.Zero(t, testing.AllocsPerRun(100_000, func() { n.keepLocal(ev, account) }))
+	require.Eventually(t, func() bool {
+		return strings.Contains(out.String(), "lower case")
+	}, time.Minute, 10*time.Millisecond)
+	require.NoError(t, closeWithin(t, n, time.Minute))
+	assert.Equal(t, 1, strings.Count(out.String(), "lower case"))
 }

@@ -37,3 +37,8 @@ func OvertakesReads(engine interface{ port() *Port }, account string) bool {
 // Lane returns the lane in which the notification of a registration waits. The
 // argument account is a *push.Account. Package push sets this variable.
 var Lane func(account any, service, node string, now time.Time) sendqueue.Lane
+
+// NoteSlip is for the node of a cluster. It returns the Decision.Detail for a
+// push.Event whose account has no registration, and lets a *push.Dispatcher log
+// it once. Package push sets this variable.
+var NoteSlip func(dispatcher, event any, account string) string
