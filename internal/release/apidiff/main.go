@@ -3,6 +3,7 @@
 // .ci/apidiff calls this command.
 //
 //	apidiff COMMIT...
+//	apidiff -internal    prints the internal names that nested modules use
 package main
 
 import (
@@ -39,7 +40,14 @@ func run(commits []string) (broken bool, err error) {
 	if len(commits) == 0 {
 		return false, errors.New("want a commit or more")
 	}
+	if commits[0] == "-internal" {
+		return false, printInternalNames()
+	}
 	top, err := output("", "git", "rev-parse", "--show-toplevel")
+	if err != nil {
+		return false, err
+	}
+	promised, err := readNames(top)
 	if err != nil {
 		return false, err
 	}
@@ -52,7 +60,7 @@ func run(commits []string) (broken bool, err error) {
 		if err != nil {
 			return false, fmt.Errorf("%s: %w", commit, err)
 		}
-		breaks := compare(before, now)
+		breaks := compare(before, now, promised)
 		for _, b := range breaks {
 			fmt.Println(b)
 		}
@@ -63,8 +71,7 @@ func run(commits []string) (broken bool, err error) {
 	return broken, nil
 }
 
-// loadCommit returns the packages of a commit that external programs can
-// import.
+// loadCommit returns the packages of a commit that other modules can import.
 func loadCommit(top, commit string) (map[string]*types.Package, error) {
 	hash, err := output(top, "git", "rev-parse", "--verify", "--quiet", commit+"^{commit}")
 	if err != nil {
@@ -86,7 +93,7 @@ func loadCommit(top, commit string) (map[string]*types.Package, error) {
 	return load(tree)
 }
 
-// load returns the packages of a workspace that external programs can import.
+// load returns the packages of a workspace that other modules can import.
 func load(tree string) (map[string]*types.Package, error) {
 	work, err := output(tree, "go", "work", "edit", "-json")
 	if err != nil {
@@ -115,7 +122,8 @@ func load(tree string) (map[string]*types.Package, error) {
 	}
 	found := make(map[string]*types.Package)
 	for _, p := range loaded {
-		if p.Name == "main" || private(p.PkgPath) {
+		importable := !private(p.PkgPath) || strings.HasPrefix(p.PkgPath, internalPrefix)
+		if p.Name == "main" || !importable {
 			continue
 		}
 		for _, e := range p.Errors {
@@ -164,15 +172,14 @@ func private(path string) bool {
 		slices.Contains(parts, "browsertest")
 }
 
-func compare(before, now map[string]*types.Package) (breaks []string) {
+func compare(before, now map[string]*types.Package, promised names) (breaks []string) {
 	for path, old := range before {
 		p := now[path]
 		if p == nil {
-			breaks = append(breaks, path+": removed")
-			continue
+			p = types.NewPackage(path, old.Name()) // each of its names was removed
 		}
 		for _, c := range apidiff.Changes(old, p).Changes {
-			if !c.Compatible && !renumbered(p, c.Message) {
+			if !c.Compatible && !renumbered(p, c.Message) && promised.promises(path, c.Message) {
 				breaks = append(breaks, path+"."+c.Message)
 			}
 		}
