@@ -40,6 +40,7 @@ func smallDisk(t *testing.T, megabytes int) string {
 // a specific error. When there is space again, the notifications for all
 // accepted events are sent.
 func TestFullDisk(t *testing.T) {
+	testenv.Slow(t)
 	skipShort(t)
 	t.Parallel()
 	disk := smallDisk(t, 12)

@@ -191,6 +191,7 @@ func TestStorageLimitWithLateAnswers(t *testing.T) {
 // it does not help to shorten the log, and the error must say which limit is
 // reached. When there is space again, events are accepted.
 func TestStorageFullOfOtherData(t *testing.T) {
+	testenv.Slow(t)
 	skipShort(t)
 	t.Parallel()
 	srv := start(t, embedded.Config{MaxBytes: 32 << 20})

@@ -146,6 +146,7 @@ func manyPhones(n int) (push.Store, iter.Seq2[push.Registration, error]) {
 // It measures how long it takes until the other node owns all partitions and
 // notifies one of these phones.
 func TestTakeoverOfMany(t *testing.T) {
+	testenv.Slow(t)
 	skipShort(t)
 	t.Parallel()
 	svc := new(double.Publisher)

@@ -116,8 +116,11 @@ func awaitLaterVersion(t *testing.T, procs []*proc) {
 func programOf(t *testing.T, commit string) string {
 	t.Helper()
 	dir := t.TempDir()
+	// Inlining would double the time of the build.
 	build := exec.CommandContext(t.Context(), "sh",
-		"-c", `git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1" && cd "$1/cluster/jetstream" && go test -c -vet=off -o old.test .`,
+		"-c", `git -C "$(git rev-parse --show-toplevel)" archive "$0" | tar -x -C "$1" &&
+		cd "$1/cluster/jetstream" &&
+		go test -c -vet=off -gcflags='github.com/xmpp-push/push/...=-l -dwarf=false' -o old.test .`,
 		commit, dir)
 	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)

@@ -148,6 +148,7 @@ func TestBacklogOfDomain(t *testing.T) {
 // TestBacklogOfComponent has a user send too much to a push service that reads
 // slowly. The service must keep its connection.
 func TestBacklogOfComponent(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("sends megabytes")
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
@@ -63,6 +64,7 @@ func TestSlixmppResumesOnOtherNode(t *testing.T) {
 // PUSH_TEST_POSTGRES is the URL of a PostgreSQL database, the test also uses
 // that one, and writes to it.
 func TestFromDatabaseToClusterAndBack(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}

@@ -825,7 +825,9 @@ func TestDiskFull(t *testing.T) {
 	}
 	t.Parallel()
 	dir := t.TempDir()
-	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs",
+	// Without the filler, there must be room for SQLite's log, which grows to
+	// 4 MB before a checkpoint if each message gets a transaction of its own.
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs",
 		dir).CombinedOutput(); err != nil {
 		t.Skipf("cannot mount tmpfs, which requires root on Linux: %s", out)
 	}
@@ -983,6 +985,7 @@ func TestNameUsedAgain(t *testing.T) {
 // TestNameUsedAgainInCluster gives a name to a new owner in the folder of a
 // node that an earlier commit has written. The old phone must not be notified.
 func TestNameUsedAgainInCluster(t *testing.T) {
+	testenv.Slow(t)
 	if testing.Short() {
 		t.Skip("starts a node twice")
 	}

@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"mellium.im/xmpp/jid"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestIsPrepared compares isPrepared with the result of jid.Parse, for
@@ -65,6 +67,7 @@ func TestIsPrepared(t *testing.T) {
 // each part of an address, alone and next to another one. The parser must not
 // change any.
 func TestPreparedLetters(t *testing.T) {
+	testenv.Slow(t)
 	step := 1
 	if testing.Short() {
 		step = 7

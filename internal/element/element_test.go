@@ -8,6 +8,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestNamespaces checks that a stanza is parsed in the same way from every kind
@@ -210,6 +212,7 @@ func TestSize(t *testing.T) {
 // size, whatever its names and values were part of. Queues have limits in
 // bytes.
 func TestMemory(t *testing.T) {
+	testenv.Slow(t)
 	const large, many = 100_000, 20
 	for what, in := range map[string]string{
 		"blanks":        "<a " + strings.Repeat(" ", large) + "/>",
@@ -246,6 +249,7 @@ func TestWhiteSpaceKeepalive(t *testing.T) {
 // TestIdleMemory checks that an idle connection uses little memory, even if it
 // has received large elements.
 func TestIdleMemory(t *testing.T) {
+	testenv.Slow(t)
 	const large, many = 100_000, 20
 	before := heap()
 	readers := make([]*Reader, many)
