@@ -826,7 +826,7 @@ func TestDiskFull(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	// Without the filler, there must be room for SQLite's log, which grows to
-	// 4 MB before a checkpoint if each message gets a transaction of its own.
+	// 16 MB before a checkpoint (see package keep).
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=32m", "tmpfs",
 		dir).CombinedOutput(); err != nil {
 		t.Skipf("cannot mount tmpfs, which requires root on Linux: %s", out)
