@@ -759,10 +759,10 @@ type Self struct {
 //     group to which the user may belong, such as the moderators. It does not
 //     count if it has <noping/>. If it has <active/>, it counts only if
 //     u.Active is set.
-//   - by the user's nickname in the text, unless u.NoText is set. In scripts
-//     with letter case, it must be a whole word in any case, or a capitalised
-//     name with a short ending. Mentions ignores quoted lines, links, addresses,
-//     and the text after the first 2048 bytes.
+//   - by the user's nickname in the text, unless u.NoText is set. It must be a
+//     whole word in any letter case, except in languages that use no spaces or
+//     attach particles to names. Mentions ignores quoted lines, links,
+//     addresses, and the text after the first 2048 bytes.
 //
 // If u is nil, Mentions returns false.
 func (st *Stanza) Mentions(u *Self) bool {

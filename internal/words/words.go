@@ -2,6 +2,7 @@
 package words
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -35,7 +36,7 @@ func Has(text, word string) bool {
 		}
 		before := rune(-1)
 		for i, r := range line {
-			if sameFold(r, first) && separatesName(before, r) && isWordAt(line, i, word) {
+			if sameFold(r, first) && canBeginName(before, r) && isWordAt(line, i, word) {
 				return true
 			}
 			before = r
@@ -54,12 +55,26 @@ func isWordAt(line string, start int, word string) bool {
 	end := start + size
 	last, _ := utf8.DecodeLastRuneInString(word)
 	after, _ := utf8.DecodeRuneInString(line[end:])
-	ends := separatesName(last, after) || hasEnding(line[start:end], line[end:])
+	ends := canEndName(last, after) || hasEnding(line[start:end], line[end:])
 	return ends && !inLink(line, start, end)
 }
 
-// separatesName reports whether a name can begin or end between a and b.
-func separatesName(a, b rune) bool { return isBoundary(a, b) || isCaseless(a) || isCaseless(b) }
+// canBeginName reports whether a name can begin between a and b. Japanese and
+// Korean need no space before a name, and Semitic languages attach prefixes.
+func canBeginName(a, b rune) bool {
+	return isBoundary(a, b) || a == 'ー' || unicode.Is(unicode.Katakana, b) ||
+		unicode.In(a, unicode.Katakana, unicode.Hangul, unicode.Arabic, unicode.Hebrew,
+			unicode.Ethiopic)
+}
+
+// canEndName reports whether a name can end between a and b. Arabic and Hebrew
+// attach no endings to names, and many of their words begin like a name.
+func canEndName(a, b rune) bool {
+	if unicode.In(b, unicode.Arabic, unicode.Hebrew) {
+		return isBoundary(a, b)
+	}
+	return isBoundary(a, b) || isCaseless(a) || isCaseless(b)
+}
 
 // isCaseless reports whether r is a letter of a script without upper and lower
 // case. Most such scripts have no spaces, as in Japanese, or their languages
@@ -67,6 +82,15 @@ func separatesName(a, b rune) bool { return isBoundary(a, b) || isCaseless(a) ||
 func isCaseless(r rune) bool {
 	return r >= utf8.RuneSelf && unicode.In(r, unicode.Lo, unicode.Lm)
 }
+
+// latinEndings are endings of names in Finnish, Hungarian, Polish and Czech.
+// Others would make "Market" a mention of Mark, and "Julian" one of Julia.
+// Conversations (generateNickHighlightPattern) and Gajim
+// (message_needs_highlight) accept none at all.
+var latinEndings = strings.Fields(`
+	lle lla llä lta ltä sta stä ssa ssä ille illa illä ilta iltä ista istä
+	nak nek val vel hoz hez höz nál nél tól től ról ről ért
+	owi ovi`)
 
 // hasEnding reports whether rest can begin with a grammatical ending of name,
 // as in the Finnish "Mikalle" or the Hungarian "Péternek". Many ordinary words
@@ -78,6 +102,9 @@ func hasEnding(name, rest string) bool {
 		return false
 	}
 	ending := strings.TrimSuffix(rest, strings.TrimLeftFunc(rest, unicode.IsLower))
+	if unicode.Is(unicode.Latin, first) {
+		return slices.Contains(latinEndings, ending)
+	}
 	return ending != "" && utf8.RuneCountInString(ending) <= maxEnding
 }
 
