@@ -130,6 +130,7 @@ type Reader struct {
 	begun     bool          // set after the first line
 	tornLines int           // result of Torn
 	started   int64         // Config.Started of the last config line
+	recorded  bool          // set if a Recorder has written that line
 
 	// linesSeen counts the lines after the last config line.
 	linesSeen int64
@@ -425,6 +426,7 @@ func (r *Reader) config(l *Config) error {
 		r.lastTime = time.Time{}
 	}
 	r.started = l.Started
+	r.recorded = l.Replies == "recorded"
 	r.begun = true
 	return nil
 }
@@ -777,6 +779,12 @@ func (r *Reader) stanza(account string, data json.RawMessage) (push.Stanza, erro
 		st.Content = push.ContentReaction
 	}
 	s.correct(&st)
+	// Older recordings have this element for Stanza.Open, whatever the client
+	// has sent. Other traces contain the client's own XML.
+	const olderOpen = `<active xmlns="http://jabber.org/protocol/chatstates"/>`
+	if r.recorded && strings.Contains(*s.XML, olderOpen) {
+		st.Open = true
+	}
 	// A Writer marks history with this element, whoever the sender is.
 	st.History = st.History || strings.Contains(*s.XML, `<result xmlns="urn:xmpp:mam:2"/>`)
 	st.Archived = st.Archived || s.Archived

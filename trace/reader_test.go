@@ -471,3 +471,21 @@ func FuzzTraceReader(f *testing.F) {
 		assert.Equal(t, first, second)
 	})
 }
+
+// The recordings of 181dc785 have <active/> for typing, and for the copy of an
+// encrypted message that the user has sent.
+func TestOpenChatOfOlderRecordings(t *testing.T) {
+	const line = `{"type":"offline","at":1,"user":"juliet@example.com","stanza":{"xml":` +
+		`"<message><active xmlns=\"http://jabber.org/protocol/chatstates\"/></message>"}}` + "\n"
+	for config, open := range map[string]bool{
+		`{"type":"config","replies":"recorded","started":1}`: true,
+		`{"type":"config","replies":"trace","started":1}`:    false,
+	} {
+		r := trace.NewReader(strings.NewReader(config + "\n" + line))
+		_, err := r.Next()
+		require.NoError(t, err)
+		rec, err := r.Next()
+		require.NoError(t, err)
+		assert.Equal(t, open, rec.Event.(push.Offline).Stanza.Open, config)
+	}
+}
