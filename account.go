@@ -764,18 +764,14 @@ type fingerprint struct {
 	content           Content
 }
 
-// fingerprint returns the fingerprint of st. The argument hash is the hash of
-// the stanza's ID, or zero.
-func (a *Account) fingerprint(st *Stanza, hash uint64) fingerprint {
-	f := fingerprint{
+// fingerprint returns the fingerprint of st.
+func (a *Account) fingerprint(st *Stanza) fingerprint {
+	return fingerprint{
+		id:      a.shortHash(st.ID),
 		message: a.shortHash(st.MessageID),
 		from:    a.shortHash(st.sender()),
 		content: st.Content,
 	}
-	if hash != 0 {
-		f.id = shorten(hash)
-	}
-	return f
 }
 
 // matches reports whether f and o are fingerprints of the same stanza.
@@ -853,7 +849,7 @@ func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 	// An overdue stanza must leave the list, whatever the rules decide.
 	// Otherwise its event would be raised again without end.
 	if r.hasMissing() && concernsDevice && !awaitsQueue {
-		wasOverdue := r.takeOverdue(j.fingerprint(st), j.f.Now)
+		wasOverdue := r.takeOverdue(j.a.fingerprint(st), j.f.Now)
 		if wasOverdue {
 			return
 		}
@@ -864,12 +860,12 @@ func (j *judgement) noteExpected(st *Stanza, n *ruling) {
 	}
 	if awaitsQueue {
 		if st.ID == "" || r.findNotified(j.identity(st)) == nil {
-			j.a.expectEvent(r, st, j.fingerprint(st), j.f.Now)
+			j.a.expectEvent(r, st, j.a.fingerprint(st), j.f.Now)
 		}
 		return
 	}
 	if j.endsWait() {
-		r.eventRaised(j.fingerprint(st), j.fromBoundSession, j.f.Now)
+		r.eventRaised(j.a.fingerprint(st), j.fromBoundSession, j.f.Now)
 	}
 }
 
@@ -884,14 +880,6 @@ func (j *judgement) endsWait() bool {
 	}
 	// The stanza was stored offline instead, or the session is over.
 	return j.event == onOffline || !j.hibernated
-}
-
-// fingerprint returns the fingerprint of the current stanza st.
-func (q *inquiry) fingerprint(st *Stanza) fingerprint {
-	if st.ID == "" {
-		return q.a.fingerprint(st, 0)
-	}
-	return q.a.fingerprint(st, q.identity(st))
 }
 
 // expectEvent is called when a stanza was archived while the session bound to r

@@ -223,10 +223,13 @@ func age(s *seen.Stanza, now time.Time) time.Duration {
 const loginTime = time.Minute
 
 // recallRequest is like recall, for a subscription request with a new ID. The
-// account does not learn whether an earlier request was answered or withdrawn.
-// So a request repeats one of the same sender in only two cases: the server
-// delivers it at a login (RFC 6121 §3.1.3), or both stores and delivers it.
+// host need not report that an earlier request was answered or withdrawn. So a
+// request repeats one of the same sender in only two cases: the server delivers
+// it at a login (RFC 6121 §3.1.3), or both stores and delivers it.
 func (q *inquiry) recallRequest(st *Stanza) earlierNotification {
+	if len(q.a.sessions) == 0 { // both cases need a session
+		return earlierNotification{}
+	}
 	atLogin := false
 	limit := routedCopyTime
 	if q.event == onAckDelayed || q.event == onHibernationStart {

@@ -352,7 +352,9 @@ type Displayed struct {
 
 // ChatChanged is raised when the hook [Chats] would return something new for a
 // chat, for example because the user has changed a setting. The Engine then
-// calls the hook again. Hosts that set Stanza.Info need not raise ChatChanged.
+// calls the hook again. Hosts that set Stanza.Info need not report this.
+// ChatChanged is also raised when a contact's subscription request is answered
+// or withdrawn, so that the next request cannot count as a repeat.
 type ChatChanged struct {
 	Account string
 	// Chat is the chat's bare JID. If empty, all chats of the account may have

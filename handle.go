@@ -168,7 +168,11 @@ func (a *Account) handlePresence(e SessionPresence, d *Decision) {
 
 func (a *Account) handleChatChanged(e ChatChanged) {
 	a.chatChanges++
-	a.forgetAnswers(addr.Spelled(e.Chat))
+	chat := addr.Spelled(e.Chat)
+	a.forgetAnswers(chat)
+	a.recent = slices.DeleteFunc(a.recent, func(n recentStanza) bool {
+		return n.isRequest() && n.message == a.shortHash(chat)
+	})
 	if e.Chat == "" {
 		a.clearNotBefore()
 	}

@@ -715,7 +715,7 @@ func codeMissingStanza(c *codec, a *Account, r *registration, i int) {
 	if json.Unmarshal([]byte(data), &s.Stanza) != nil {
 		return // a newer version has written it
 	}
-	s.fingerprint = a.fingerprint(&s.Stanza, a.hash(s.ID))
+	s.fingerprint = a.fingerprint(&s.Stanza)
 	m := r.ensureMissing()
 	m.stanzas = append(m.stanzas, s)
 }

@@ -68,6 +68,10 @@ func (s *Session) ToClient(e Element) {
 	if s.skipRepeat(&out) {
 		return
 	}
+	if out.withdrawnBy != "" {
+		ev := push.ChatChanged{Account: s.account.jid, Chat: out.withdrawnBy}
+		s.account.post(step{event: ev, rank: rankYields})
+	}
 	s.enqueue(&out)
 	if out.name == nameRequest {
 		s.asked = true
@@ -88,6 +92,7 @@ type outgoing struct {
 	name           string      // see kindOf
 	isJingle       bool        // it is a request that can begin or end a phone call
 	isSubscription bool        // it is a subscription request
+	withdrawnBy    string      // the sender, if it withdraws such a request (RFC 6121 §3.3)
 	isDelayed      bool        // it is a message that is known to have a <delay/>
 	stanza         push.Stanza // only set for a message
 	old            oldMessage  // only set if stanza.History is
@@ -99,7 +104,12 @@ func (h *Host) readOutgoing(account string, e Element) outgoing {
 	out.kind, out.name = kindOf(e)
 	switch out.kind {
 	case push.KindPresence:
-		out.isSubscription = string(typeIn(xmlOf(e))) == "subscribe"
+		switch data := xmlOf(e); string(typeIn(data)) {
+		case "subscribe":
+			out.isSubscription = true
+		case "unsubscribe":
+			out.withdrawnBy = accountOf(tagOf(data).from)
+		}
 	case push.KindIQ: // XEP-0166 §6
 		out.isJingle = out.name == nameRequest && bytes.Contains(xmlOf(e), []byte(nsJingle))
 	case push.KindMessage:
@@ -297,6 +307,8 @@ func (s *Session) handlePresence(data []byte) {
 		s.check.setAvailable(!bytes.Contains(data, []byte("priority>-")))
 	case typ == "":
 		s.askForNick(addr.Spelled(to))
+	case (typ == "subscribed" || typ == "unsubscribed") && to != "": // RFC 6121 §3.1.4
+		s.account.raise(push.ChatChanged{Account: s.account.jid, Chat: accountOf(to)})
 	}
 }
 

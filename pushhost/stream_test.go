@@ -248,3 +248,35 @@ func TestPublisherReadsRequests(t *testing.T) {
 		require.NotNil(w, w.login("phone").FromClient(enable("phone")).Refusal)
 	})
 }
+
+// Even just after a login, a subscription request is no repeat of one that was
+// answered or withdrawn.
+func TestRequestAfterItsEnd(t *testing.T) {
+	const presence = `<presence type="%s" %s="%s@example.net"/>`
+	for name, c := range map[string]struct {
+		fromClient, toClient pushhost.XML
+		want                 []string
+	}{
+		"accepted":  {fromClient: el(presence, "subscribed", "to", "paris"), want: []string{"a"}},
+		"declined":  {fromClient: el(presence, "unsubscribed", "to", "paris"), want: []string{"a"}},
+		"withdrawn": {toClient: el(presence, "unsubscribe", "from", "paris"), want: []string{"a"}},
+		"pending":   {fromClient: el(presence, "unsubscribed", "to", "romeo")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				w.phone("a").Close()
+				w.Offline(juliet, el(parisRequest))
+				w.want("a")
+				s := w.phone("a")
+				if c.fromClient != nil {
+					s.FromClient(c.fromClient)
+				} else {
+					s.ToClient(c.toClient)
+				}
+				s.ToClient(el(parisRequest))
+				s.Disconnected()
+				w.want(c.want...)
+			})
+		})
+	}
+}
