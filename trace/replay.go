@@ -703,7 +703,7 @@ func (a *account) markComplete(k push.Key) {
 // before now. Some of that has no line in a recording. For example, a waiting
 // call becomes a missed call when it can no longer ring.
 //
-// The effects are reported with the time now. A timer fires a little late, and
+// Most effects are reported with the time now. A timer fires a little late, and
 // now is the time at which it has fired if the line is a drop.
 func (r *Replay) catchUp(a *account, now time.Time) {
 	var last time.Time
@@ -724,12 +724,20 @@ func (r *Replay) catchUp(a *account, now time.Time) {
 		e := &r.dueEffects
 		e.Reset()
 		a.queueDue(at, e)
-		r.reportEffects(a, e, now)
+		if slices.ContainsFunc(e.Drops, isFetched) {
+			r.reportEffects(a, e, at)
+		} else {
+			r.reportEffects(a, e, now)
+		}
 		a.addTooOld(e, now)
 		a.dequeueEmpty(at)
 		a.schedulePrune(at)
 	}
 }
+
+// isFetched reports whether the timer has dropped a notification because its
+// device has stayed connected. No line of a recording has the time of that.
+func isFetched(d push.Drop) bool { return d.Reason == push.ReasonLive }
 
 // queueDue calls Due where the recorded Engine has called it.
 func (a *account) queueDue(now time.Time, e *push.Effects) {
