@@ -97,7 +97,8 @@ type fate struct {
 	// fetched is set if a query's result stands for the message in the queue.
 	fetched bool
 	// forgotten is set if a restart has lost that the message has arrived.
-	forgotten bool
+	// queuedAgain is set if the server has sent the message again after that.
+	forgotten, queuedAgain bool
 	// mayRepeat is set if the device has come back without acknowledging the
 	// message.
 	mayRepeat bool
@@ -172,6 +173,7 @@ func (u *user) arrived(m *message) {
 func (u *user) queued(m *message, c *client) {
 	f := m.fates[c.name]
 	f.queued = true
+	f.queuedAgain = f.forgotten
 	isNew := m.at == u.now()
 	switch {
 	case c.frozen || c.cut:
@@ -238,6 +240,8 @@ func (u *user) stored(m *message) {
 	for _, c := range u.clients {
 		if f := m.fates[c.name]; !anywhere && m.at == u.now() {
 			u.owe(m, c)
+		} else if f.mayRepeat && u.form == asOwnStanza { // its later copy was not recognised
+			u.mayRing(f)
 		} else if !f.arrived || f.forgotten || f.isBeforeEnable || m.mayRepeat {
 			u.mayRing(f)
 		}
@@ -393,7 +397,7 @@ func (u *user) restartFate(m *message, f *fate, lost loss) {
 	if isLost || f.untilEnd && lost.since != forever {
 		u.waive(f)
 	}
-	if f.queued && (m.mayRepeat || !f.arrived) {
+	if f.queuedAgain || f.queued && (m.mayRepeat || !f.arrived) {
 		u.mayRing(f)
 	}
 }

@@ -223,6 +223,9 @@ func (d *device) checkCall(at, end time.Duration) {
 		}
 	}
 	end = min(end, at+time.Minute)
+	if d.down.overlap(at, end) && d.hookCalls.overlap(at, end) { // Close has ended its first try
+		within = callTime + time.Second
+	}
 	list := append(d.excusesForEvents(at, end), hanging, d.line(d.service+" for calls").full)
 	if late := uncovered(at, end, list) - within; late > 0 {
 		d.breaks("a call does not wait", "it had waited %v too long at %v", late, end)
