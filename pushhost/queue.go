@@ -408,7 +408,7 @@ func (s *Session) report(entries []entry, event eventMaker, r rank) {
 func (s *Session) reportAcknowledged(n int) {
 	var frozen []frozenEntry
 	for i := range s.entries[:n] {
-		if i < int(s.reported) || s.entries[i].isOld {
+		if i < int(s.reported) || s.entries[i].isOld || s.entries[i].isFromStorage() {
 			frozen = append(frozen, s.freeze(&s.entries[i]))
 		}
 	}
@@ -426,6 +426,14 @@ func (s *Session) reportAcknowledged(n int) {
 		}
 		return push.Acknowledged{Session: s.ID(), IDs: ids}
 	}})
+}
+
+// isFromStorage reports whether an acknowledged message seems to come from
+// offline storage, because no call of Host.Message belongs to it. A Parsed
+// without a text does not show its <delay/>.
+func (e *entry) isFromStorage() bool {
+	_, isParsed := e.Element.(Parsed)
+	return isParsed && e.mayAlert && e.message != nil && e.message.id != "" && !e.message.reported
 }
 
 // frozenEntry is an entry that a step can use without account.mu.

@@ -240,8 +240,6 @@ func (u *user) stored(m *message) {
 	for _, c := range u.clients {
 		if f := m.fates[c.name]; !anywhere && m.at == u.now() {
 			u.owe(m, c)
-		} else if f.mayRepeat && u.form == asOwnStanza { // its later copy was not recognised
-			u.mayRing(f)
 		} else if !f.arrived || f.forgotten || f.isBeforeEnable || m.mayRepeat {
 			u.mayRing(f)
 		}
