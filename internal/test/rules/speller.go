@@ -88,6 +88,7 @@ func (s *speller) event(ev push.Event) push.Event {
 	case push.RoomMessage:
 		stanza(&e.Stanza)
 		return e
+	//lint:ignore SA1019 Older hosts still raise Groupchat.
 	case push.Groupchat:
 		stanza(&e.Stanza)
 		return e

@@ -253,6 +253,7 @@ func (s *story) happen(verb string, args []string) error {
 		}
 		s.raise(push.RoomMessage{Account: user, Joined: joined, Stanza: s.parse(user, args)[0]})
 	case "groupchat":
+		//lint:ignore SA1019 Older hosts still raise Groupchat.
 		s.raise(push.Groupchat{Account: user, Stanza: s.parse(user, args)[0]})
 	case "ping":
 		s.raise(push.Ping{Account: user, Registrations: keys(args)})
