@@ -24,24 +24,25 @@ func TestSecondOpenKeepsLocks(t *testing.T) {
 	}
 }
 
-// countLocks returns how many locks this process holds on a file.
+// countLocks returns how many locks this process holds on a file. It does not
+// read /proc/locks, whose lines shift while other processes take locks.
 func countLocks(t *testing.T, file string) (n int) {
 	t.Helper()
 	var stat syscall.Stat_t
 	if err := syscall.Stat(file, &stat); err != nil {
 		t.Fatal(err)
 	}
-	locks, err := os.ReadFile("/proc/locks")
+	descriptors, err := os.ReadDir("/proc/self/fdinfo")
 	if err != nil {
 		t.Skip(err)
 	}
-	for line := range strings.Lines(string(locks)) {
-		// 1: POSIX  ADVISORY  READ 4242 fd:01:1234 1073741826 1073742335
-		f := strings.Fields(line)
-		if len(f) > 5 && f[4] == fmt.Sprint(os.Getpid()) &&
-			strings.HasSuffix(f[5], fmt.Sprintf(":%d", stat.Ino)) {
-			n++
+	for _, fd := range descriptors {
+		info, err := os.ReadFile("/proc/self/fdinfo/" + fd.Name())
+		if err != nil {
+			continue // the file was closed meanwhile
 		}
+		// lock:	1: POSIX  ADVISORY  READ 4242 fd:01:1234 1073741826 1073742335
+		n += strings.Count(string(info), fmt.Sprintf(":%d ", stat.Ino))
 	}
 	return n
 }
