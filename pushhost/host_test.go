@@ -2,6 +2,7 @@ package pushhost_test
 
 import (
 	"context"
+	"encoding/xml"
 	"errors"
 	"fmt"
 	"slices"
@@ -90,10 +91,7 @@ func TestTwoGoroutines(t *testing.T) {
 			other.Close()
 		})
 		require.Empty(w, w.Misuses())
-		// On a busy machine, one goroutine can end before the other one begins.
-		for try := 0; try < 50 && len(w.Misuses()) == 0; try++ {
-			twice(func(id string) { s.ToClient(said("romeo", id, "Hi")) })
-		}
+		twice(func(id string) { s.ToClient(slowElement{said("romeo", id, "Hi")}) })
 		twice(func(string) { s.Disconnected() })
 		twice(func(string) { s.Resumed(0) })
 		twice(func(string) { s.Close() })
@@ -106,6 +104,14 @@ func TestTwoGoroutines(t *testing.T) {
 			slices.Compact(kinds))
 		w.start()
 	})
+}
+
+// slowElement takes time to read, so that simultaneous calls always overlap.
+type slowElement struct{ pushhost.Element }
+
+func (e slowElement) TokenReader() xml.TokenReader {
+	time.Sleep(time.Millisecond)
+	return e.Element.TokenReader()
 }
 
 func TestNewRefusesNilHook(t *testing.T) {
