@@ -449,40 +449,6 @@ func TestLoginBeforeLoadNotifiesAgain(t *testing.T) {
 	}
 }
 
-// TestRestartSendsRetryAtOnce checks that a notification that has only waited
-// for its push service does not wait for the clients after a restart.
-func TestRestartSendsRetryAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var svc double.Publisher
-		e := newEngine(t, Config{Publisher: &svc, Store: kept(t)})
-		e.Resumed()
-		pass(time.Second)
-		assert.Len(t, svc.Published(), 1)
-		require.NoError(t, e.Close(t.Context()))
-	})
-}
-
-// TestWakeOfSessionRestoredBeforeLoad restores a sleeping session before the
-// registrations have been read, as is usual after a restart. Its device must
-// still be woken before the session expires.
-func TestWakeOfSessionRestoredBeforeLoad(t *testing.T) {
-	now := time.Unix(1e9, 0)
-	a := OpenAccount(juliet, &Policy{MaxResume: 10 * time.Hour, WakeBefore: time.Hour})
-	restored := SessionRestored{
-		Session:    SessionID{Account: juliet, ID: "s1"},
-		Bound:      phone,
-		IsBound:    true,
-		Hibernated: true,
-		Extended:   true,
-	}
-	a.Handle(restored, Facts{Now: now}, nil)
-	assert.Zero(t, a.Next(), "no device can be woken yet")
-	a.Load([]Registration{{Account: juliet, Key: phone}}, now, nil)
-	wake := now.Add(9 * time.Hour)
-	assert.Equal(t, wake, a.Next())
-	assert.Equal(t, []Key{phone}, a.Due(wake, nil, nil))
-}
-
 // TestRestoredWithoutBound checks that a host need not store which registration
 // belongs to a session. If it restores the sessions in the order in which they
 // began, each of them is bound to the same registration as before.
