@@ -50,6 +50,11 @@ var records = []wantRecord{
 	{slog.LevelWarn, "push: Vetoer.VetoPublish failed", failureKeys},
 	{slog.LevelWarn, "push: UnreadCounter failed (summary)", "last_error times"},
 	{slog.LevelError, "push: the host's code panicked", "hook panic stack"},
+	{
+		slog.LevelWarn,
+		"push: an event seems to be wrong; later ones of this kind are not logged",
+		"account detail",
+	},
 }
 
 // deviceProblem is the record that only appears after hours.
@@ -110,7 +115,9 @@ func TestRecords(t *testing.T) {
 			Veto: faultyHooks(w.faults()["panics"]),
 		})
 		w.enable(juliet, nurse)
-		w.raise(message(juliet, "m1"), message(nurse, "m1"))
+		misaddressed := message(nurse, "m0")
+		misaddressed.Account = juliet
+		w.raise(misaddressed, message(juliet, "m1"), message(nurse, "m1"))
 		w.until("all is sent", func() bool { return len(w.sent()) == 4 && w.Waiting() == nil })
 		w.logged("push: the host's code panicked")
 		w.stop()
