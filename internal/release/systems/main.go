@@ -46,8 +46,7 @@ func run(systems []string) error {
 		goos, arch, _ := strings.Cut(system, "/")
 		cfg := &packages.Config{
 			Mode: packages.NeedName | packages.NeedImports | packages.NeedDeps |
-				packages.NeedTypes | packages.NeedSyntax | packages.NeedTypesInfo |
-				packages.NeedTypesSizes,
+				packages.NeedTypes | packages.NeedSyntax | packages.NeedTypesSizes,
 			Env: append(os.Environ(), "GOOS="+goos, "GOARCH="+arch, "CGO_ENABLED=0"),
 		}
 		all, err := packages.Load(cfg, patterns...)
