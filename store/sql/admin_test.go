@@ -45,19 +45,6 @@ func populate(t *testing.T, s *sqlstore.Store, n int) {
 	wg.Wait()
 }
 
-// patiently calls f again if the Store has given up waiting for a lock of
-// another process, which it does after ten seconds. A busy machine can hold a
-// lock for longer.
-func patiently(f func() error) (err error) {
-	for range 10 {
-		begin := time.Now()
-		if err = f(); err == nil || time.Since(begin) < 10*time.Second {
-			return err
-		}
-	}
-	return err
-}
-
 func all(t *testing.T, s *sqlstore.Store, f sqlstore.Filter) (rs []push.Registration) {
 	t.Helper()
 	for r, err := range s.All(ctx, f) {
@@ -173,21 +160,16 @@ func TestPurgeWhileInUse(t *testing.T) {
 		for g := range 2 {
 			wg.Go(func() {
 				for i := g; i < n; i += 4 {
-					if err := patiently(func() error {
-						_, err := s.Enable(ctx, registration(account(i), "n1", 100_000*time.Hour),
-							5)
-						return err
-					}); err != nil {
+					r := registration(account(i), "n1", 100_000*time.Hour)
+					if _, err := s.Enable(ctx, r, 5); err != nil {
 						t.Error(err)
 					}
 				}
 			})
 		}
 		other := d.fast().open(t, nil) // like another process
-		if err := patiently(func() error {
-			_, err := other.Purge(ctx, sqlstore.Filter{Before: start.Add(50_000 * time.Hour)})
-			return err
-		}); err != nil {
+		_, err := other.Purge(ctx, sqlstore.Filter{Before: start.Add(50_000 * time.Hour)})
+		if err != nil {
 			t.Error(err)
 		}
 		wg.Wait()
@@ -226,11 +208,8 @@ func TestReplaceWhileInUse(t *testing.T) {
 						return
 					default:
 					}
-					if err := patiently(func() error {
-						_, err := s.Enable(ctx, registration(account(i%n), "n1", 100_000*time.Hour),
-							5)
-						return err
-					}); err != nil {
+					r := registration(account(i%n), "n1", 100_000*time.Hour)
+					if _, err := s.Enable(ctx, r, 5); err != nil {
 						t.Error(err)
 					}
 					// A process that never pauses can keep SQLite locked.
@@ -240,16 +219,10 @@ func TestReplaceWhileInUse(t *testing.T) {
 		}
 		other := d.fast().open(t, nil) // like another process
 		for range 2 {
-			replace := func(s, source *sqlstore.Store) error {
-				return patiently(func() error {
-					_, err := s.Replace(ctx, source)
-					return err
-				})
-			}
-			if err := replace(other, backup); err != nil {
+			if _, err := other.Replace(ctx, backup); err != nil {
 				t.Error("restore:", err)
 			}
-			if err := replace(newSQLite(t).fast().open(t, nil), other); err != nil {
+			if _, err := newSQLite(t).fast().open(t, nil).Replace(ctx, other); err != nil {
 				t.Error("backup:", err)
 			}
 		}

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -135,6 +136,7 @@ func TestServerCrash(t *testing.T) {
 }
 
 func TestReadOnly(t *testing.T) {
+	t.Parallel()
 	t.Run("sqlite", func(t *testing.T) {
 		d := newSQLite(t)
 		testReadOnly(t, d, func(file string) (*sql.DB, error) {
@@ -161,30 +163,15 @@ func testReadOnly(t *testing.T, d database, openReadOnly func(string) (*sql.DB, 
 	if err != nil {
 		t.Fatalf("Open of a read-only database that is up to date: %v", err)
 	}
-	for name, change := range map[string]func(context.Context) error{
-		"Enable": func(ctx context.Context) error {
-			_, err := s.Enable(ctx, registration(account(0), "n2", 0), 5)
-			return err
-		},
-		"Update": func(ctx context.Context) error {
-			return s.Update(ctx, kept.Account, kept.Key, pushErrors(1))
-		},
-	} {
-		// PostgreSQL may be a standby for a moment, so a change is repeated
-		// until its time is up. On a busy machine, that can be before the first
-		// answer.
-		refused := false
-		for within := time.Second / 2; !refused; within *= 2 {
-			ctx, cancel := context.WithTimeout(ctx, within)
-			err := change(ctx)
-			late := errors.Is(err, context.DeadlineExceeded) && within < 30*time.Second
-			cancel()
-			refused = err != nil && strings.Contains(strings.ToLower(err.Error()), "read")
-			if err == nil || !refused && !late {
-				t.Fatalf("%s returned %v, want a read-only error", name, err)
-			}
-		}
-	}
+	// PostgreSQL may be a standby for a moment, so the Store repeats each
+	// change for ten seconds.
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		_, err := s.Enable(ctx, registration(account(0), "n2", 0), 5)
+		assert.Regexp(t, "read-?only", err)
+	})
+	assert.Regexp(t, "read-?only", s.Update(ctx, kept.Account, kept.Key, pushErrors(1)))
+	wg.Wait()
 	if rs := mustList(t, s, account(0)); len(rs) != 1 || rs[0].Health.Errors != 0 {
 		t.Errorf("registrations after the errors: %+v, want one", rs)
 	}

@@ -157,7 +157,7 @@ func TestContextEndsWhileWaiting(t *testing.T) {
 				took > time.Second+maxRetryWait*2 {
 				t.Errorf("%s: %v after %v", name, err, took)
 			}
-			if name == "read" && !errors.Is(err, errLocked) {
+			if !errors.Is(err, errLocked) {
 				t.Errorf("%s: the error does not contain the cause: %v", name, err)
 			}
 		}
