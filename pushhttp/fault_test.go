@@ -2,10 +2,7 @@ package pushhttp
 
 import (
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -412,30 +409,16 @@ func TestProblemInMinute(t *testing.T) {
 	})
 }
 
-// selfSigned returns a function that returns a certificate for example.com.
-func selfSigned(t *testing.T) func() (*tls.Certificate, error) {
-	public, private, err := ed25519.GenerateKey(nil)
-	require.NoError(t, err)
-	template := &x509.Certificate{
-		DNSNames: []string{"example.com"},
-		NotAfter: time.Now().Add(time.Hour),
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
-	require.NoError(t, err)
-	return func() (*tls.Certificate, error) {
-		return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, nil
-	}
-}
-
 // TestDiagnosisOfLink checks that the pages show why a Link has not reached a
 // push service, in the words of the Link.
 func TestDiagnosisOfLink(t *testing.T) {
 	noDNS := func(context.Context, string, string) (net.Conn, error) {
 		return nil, errors.New("the test has no network")
 	}
+	cert := double.Certificate("example.com")
 	link, err := pushlink.New(pushlink.Config{
 		Domain:      "example.com",
-		Certificate: selfSigned(t),
+		Certificate: func() (*tls.Certificate, error) { return &cert, nil },
 		Resolver:    &net.Resolver{PreferGo: true, Dial: noDNS},
 	})
 	require.NoError(t, err)

@@ -298,16 +298,10 @@ func TestHistoryOfLargeEvents(t *testing.T) {
 }
 
 func BenchmarkHistoryMemory(b *testing.B) {
-	var m runtime.MemStats
-	heap := func() uint64 {
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return m.HeapAlloc
-	}
 	for _, kind := range []string{"usual", "large", "queue"} {
 		b.Run("stanzas="+kind, func(b *testing.B) {
 			for b.Loop() {
-				before := heap()
+				before := testenv.Heap()
 				h := NewHistory(HistoryConfig{})
 				o := h.Observer()
 				for i := range 60_000 {
@@ -334,8 +328,8 @@ func BenchmarkHistoryMemory(b *testing.B) {
 					o.Decided(uint64(i), time.Now(), ev,
 						&push.Decision{Account: name, Verdicts: []push.Verdict{{Key: phone}}}, 0)
 				}
-				b.ReportMetric(float64(heap()-before)/1e6, "MB")
-				b.ReportMetric(float64(heap()-before)/float64(h.room), "bytes/line")
+				b.ReportMetric(float64(testenv.Heap()-before)/1e6, "MB")
+				b.ReportMetric(float64(testenv.Heap()-before)/float64(h.room), "bytes/line")
 				runtime.KeepAlive(h)
 			}
 		})

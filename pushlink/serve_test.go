@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -358,15 +357,6 @@ func TestLoginTime(t *testing.T) {
 	})
 }
 
-func heap() int {
-	synctest.Wait()
-	runtime.GC()
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int(m.HeapAlloc)
-}
-
 // TestConnectionFlood opens connections that send most of a large element.
 func TestConnectionFlood(t *testing.T) {
 	skipIfShort(t)
@@ -387,7 +377,8 @@ func TestConnectionFlood(t *testing.T) {
 					writeString(conn, text)
 					go func() { _, _ = io.Copy(io.Discard, conn); _ = conn.Close() }()
 					if (i+1)%maxIncoming == 0 {
-						sizes = append(sizes, heap())
+						synctest.Wait()
+						sizes = append(sizes, testenv.Heap())
 					}
 				}
 				t.Log("bytes in use:", sizes)
@@ -431,7 +422,8 @@ func TestStanzaFlood(t *testing.T) {
 					fmt.Appendf(nil, `<p%d:a xmlns:p%[1]d="n"/>`, i)))+
 				string(formatIQ("get", user+evilDomain, home, user, nil)))
 			if (i+1)%(rounds/4) == 0 {
-				sizes = append(sizes, heap())
+				synctest.Wait()
+				sizes = append(sizes, testenv.Heap())
 				now := time.Now()
 				require.NoError(w, publish(l, service))
 				require.Zero(w, time.Since(now))

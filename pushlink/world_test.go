@@ -25,6 +25,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushtest"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -547,22 +548,7 @@ func wantCause(t testing.TB, err error, want push.Failure, texts ...string) {
 const unanswered = push.Failure(0)
 
 // A journal collects the records of a logger.
-type journal struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (j *journal) Write(b []byte) (int, error) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.text.Write(b)
-}
-
-func (j *journal) String() string {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.text.String()
-}
+type journal struct{ double.Log }
 
 // at returns a change of Config that logs to j.
 func (j *journal) at(level slog.Level) func(*Config) {

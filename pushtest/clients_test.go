@@ -1,13 +1,10 @@
 package pushtest
 
 import (
-	"crypto/ed25519"
 	"crypto/pbkdf2"
-	"crypto/rand"
 	"crypto/sha1"
 	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -22,6 +19,7 @@ import (
 	"mellium.im/sasl"
 
 	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // The tests of package mellium run Integration with Clients.
@@ -48,17 +46,13 @@ func (s *login) config() ClientConfig {
 		Dial: func() (near net.Conn, err error) {
 			near, s.conn = net.Pipe()
 			if s.directTLS {
-				public, key, _ := ed25519.GenerateKey(nil)
-				var der []byte
-				der, err = x509.CreateCertificate(rand.Reader, &x509.Certificate{},
-					&x509.Certificate{}, public, key)
 				s.conn = tls.Server(s.conn, &tls.Config{
-					Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
+					Certificates: []tls.Certificate{double.Certificate()},
 				})
 				near = tls.Client(near, &tls.Config{InsecureSkipVerify: true})
 			}
 			go s.serve()
-			return near, err
+			return near, nil
 		},
 	}
 }

@@ -2,11 +2,6 @@ package main
 
 import (
 	"bytes"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/xml"
 	"fmt"
 	"io"
@@ -23,6 +18,7 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
 )
@@ -37,7 +33,7 @@ func integration(t *testing.T, pipe func() (near, far net.Conn)) {
 	pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		link, far := pipe()
 		go otherServer(t, far, service)
-		s := newServer(jid.MustParse(pushtest.Host), selfSigned(t))
+		s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
 		require.NoError(t, s.startComponent(link, push.Policy{}, "secret"))
 		t.Cleanup(func() {
 			s.close(t.Context())
@@ -93,7 +89,7 @@ func TestWrongArguments(t *testing.T) {
 
 func TestSilentClientIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newServer(jid.MustParse(pushtest.Host), selfSigned(t))
+		s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
 		_, conn := net.Pipe()
 		start := time.Now()
 		assert.ErrorIs(t, s.serve(conn), os.ErrDeadlineExceeded)
@@ -119,13 +115,4 @@ func otherServer(t testing.TB, conn net.Conn, service func([]byte) [][]byte) {
 			conn.Write(reply)
 		}
 	}
-}
-
-func selfSigned(t testing.TB) tls.Certificate {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{},
-		key.Public(), key)
-	require.NoError(t, err)
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }

@@ -220,7 +220,7 @@ func TestMemory(t *testing.T) {
 		"equals signs":  "<a>" + strings.Repeat("<e f='' g='"+strings.Repeat("=", 64)+"'/>", 100) + "</a>",
 		"references":    "<a b='" + strings.Repeat("&#x0000000000000041;", large/20) + "'>" + strings.Repeat("&#x0000000000000041;", large/20) + "</a>",
 	} {
-		before := heap()
+		before := testenv.Heap()
 		size := 0
 		kept := make([]*Element, many)
 		for i := range kept {
@@ -231,7 +231,7 @@ func TestMemory(t *testing.T) {
 			kept[i] = e
 			size += e.Size()
 		}
-		if took := heap() - before; took > 3*size+large {
+		if took := testenv.Heap() - before; took > 3*size+large {
 			t.Errorf("%s: %d bytes in memory, but Size() reports %d", what, took, size)
 		}
 		runtime.KeepAlive(kept)
@@ -251,7 +251,7 @@ func TestWhiteSpaceKeepalive(t *testing.T) {
 func TestIdleMemory(t *testing.T) {
 	testenv.Slow(t)
 	const large, many = 100_000, 20
-	before := heap()
+	before := testenv.Heap()
 	readers := make([]*Reader, many)
 	for i := range readers {
 		readers[i] = NewReader(io.MultiReader( // the MultiReader releases readers at their end
@@ -264,17 +264,10 @@ func TestIdleMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if took := heap() - before; took > 2*many*maxIdleBuffer {
+	if took := testenv.Heap() - before; took > 2*many*maxIdleBuffer {
 		t.Errorf("%d bytes for each idle reader", took/many)
 	}
 	runtime.KeepAlive(readers)
-}
-
-func heap() int {
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int(m.HeapAlloc)
 }
 
 // slowly is a connection that returns data in small pieces.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -255,11 +256,11 @@ func BenchmarkGrowth(b *testing.B) {
 				var took time.Duration
 				var grown float64
 				for b.Loop() {
-					before := heap()
+					before := testenv.Heap()
 					began := time.Now()
 					kept := do(b, n)
 					took = time.Since(began)
-					grown = heap() - before
+					grown = float64(testenv.Heap() - before)
 					runtime.KeepAlive(kept)
 				}
 				b.ReportMetric(float64(took.Nanoseconds())/float64(n), "ns/"+what)
@@ -583,7 +584,7 @@ func BenchmarkMemory(b *testing.B) {
 		const accounts = 1_000_000
 		for range b.N {
 			names := users(accounts)
-			empty := heap()
+			empty := testenv.Heap()
 			store := NewMemoryStore()
 			e := benchEngine(b, Config{Store: store})
 			for _, name := range names {
@@ -593,12 +594,12 @@ func BenchmarkMemory(b *testing.B) {
 					Options: usualRegistration(0, "").Options,
 				}, SessionClose{Session: s})
 			}
-			all := heap()
+			all := testenv.Heap()
 			runtime.KeepAlive(e)
 			e = nil
-			stored := heap()
-			b.ReportMetric((stored-empty)/accounts, "store-B/account")
-			b.ReportMetric((all-stored)/accounts, "engine-B/account")
+			stored := testenv.Heap()
+			b.ReportMetric(float64(stored-empty)/accounts, "store-B/account")
+			b.ReportMetric(float64(all-stored)/accounts, "engine-B/account")
 			runtime.KeepAlive(store)
 			runtime.KeepAlive(names)
 		}
@@ -619,7 +620,7 @@ func BenchmarkMemory(b *testing.B) {
 							}, Options: usualRegistration(0, "").Options,
 						})
 					}
-					empty := heap()
+					empty := testenv.Heap()
 					for _, name := range names {
 						s := SessionID{Account: name, ID: "s1"}
 						do(b, e, SessionOpen{
@@ -640,7 +641,7 @@ func BenchmarkMemory(b *testing.B) {
 					for waiting(e) > 0 {
 						runtime.Gosched()
 					}
-					b.ReportMetric((heap()-empty)/sessions, "B/session")
+					b.ReportMetric(float64(testenv.Heap()-empty)/sessions, "B/session")
 					if err := e.Close(ctx); err != nil {
 						b.Fatal(err)
 					}

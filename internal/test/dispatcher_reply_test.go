@@ -324,7 +324,7 @@ func TestErrorTextReachesOperator(t *testing.T) {
 				to, id, stanza.NSError))
 			return err
 		}
-		var log lockedBuffer
+		var log double.Log
 		var observed Reply
 		e := newEngine(t, Config{
 			Publisher: router, Policy: Policy{IncludeBody: true, IncludeSender: true},
@@ -343,8 +343,6 @@ func TestErrorTextReachesOperator(t *testing.T) {
 			Detail: "Unknown field 'secret' ([…]) for '[…]' of […]"}
 		assert.Equal(t, want, observed)
 		assert.Equal(t, want, statusOf(t, e, juliet).LastError)
-		log.mu.Lock()
-		defer log.mu.Unlock()
 		assert.Contains(t, log.String(), `error=bad-request took=0s text="`+want.Detail+`"`)
 	})
 }
@@ -403,7 +401,7 @@ func TestDeviceProblem(t *testing.T) {
 					}
 					return err
 				}}
-				var log lockedBuffer
+				var log double.Log
 				var observed atomic.Bool
 				e := newEngine(t, Config{
 					Publisher: &svc, Policy: Policy{Expire: 24 * time.Hour},
@@ -428,9 +426,7 @@ func TestDeviceProblem(t *testing.T) {
 				assert.Equal(t, c.want, st.DeviceProblem)
 				assert.Equal(t, c.want, observed.Load())
 				assert.Zero(t, st.Health.Disabled)
-				log.mu.Lock()
 				assert.Equal(t, c.want, strings.Contains(log.String(), "accepts other devices"))
-				log.mu.Unlock()
 				assert.Equal(t, c.condition == nil, st.ErrorSince.Equal(start))
 
 				time.Sleep(62 * time.Minute)

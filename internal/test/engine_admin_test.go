@@ -224,7 +224,7 @@ func TestSecrets(t *testing.T) {
 		Public: keys.public, Auth: wishes.NewSecret(secret + "!!!"),
 		TokenKey: wishes.NewSecret(string(keys.signer)),
 	}}}}}
-	var said, recorded, full lockedBuffer
+	var said, recorded, full double.Log
 	published, sealed, archived := 0, 0, 0
 	synctest.Test(t, func(t *testing.T) {
 		r := rand.New(rand.NewPCG(1, 2))
@@ -374,7 +374,8 @@ func TestSecrets(t *testing.T) {
 	require.Contains(t, full.String(), secret)
 	require.Contains(t, full.String(), text)
 	for what, s := range map[string]string{
-		"log": said.String(), "recording": recorded.String(), "replay": replayed(t, full.Bytes()),
+		"log": said.String(), "recording": recorded.String(),
+		"replay": replayed(t, []byte(full.String())),
 	} {
 		require.Greater(t, len(s), 10000, what)
 		for _, bad := range []string{

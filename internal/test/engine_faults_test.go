@@ -214,13 +214,13 @@ func TestMemoryAfterFaults(t *testing.T) {
 			go time.Sleep(time.Second)
 		}
 		cycle()
-		before, sizes := heap(), parts(e)
+		before, sizes := testenv.Heap(), parts(e)
 		cycle()
-		after := heap()
-		t.Logf("heap: %.0f KB after the first cycle, %.0f KB after the second", before/1024,
+		after := testenv.Heap()
+		t.Logf("heap: %d KB after the first cycle, %d KB after the second", before/1024,
 			after/1024)
 		assert.Equal(t, sizes, parts(e))
-		assert.InDelta(t, before, after, before/10, "heap size in bytes")
+		assert.InEpsilon(t, before, after, 0.1, "heap size in bytes")
 		require.NoError(t, e.Close(t.Context()))
 		assert.Empty(t, parts(e))
 	})

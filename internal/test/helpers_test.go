@@ -1,12 +1,10 @@
 package test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -202,15 +200,6 @@ func health(t *testing.T, s Store) Health {
 	return rs[0].Health
 }
 
-// heap returns the number of bytes in use.
-func heap() float64 {
-	var m runtime.MemStats
-	runtime.GC()
-	runtime.GC() // pools release their memory in the second collection
-	runtime.ReadMemStats(&m)
-	return float64(m.HeapAlloc)
-}
-
 // numbered formats the numbers from 1 to n with the given format, and joins the
 // results.
 func numbered(format string, n int) string {
@@ -259,20 +248,6 @@ func (l *lines) String() string {
 	defer l.mu.Unlock()
 	return strings.Join(l.got, "\n")
 }
-
-// lockedBuffer is a bytes.Buffer for concurrent use.
-type lockedBuffer struct {
-	mu sync.Mutex
-	bytes.Buffer
-}
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.Buffer.Write(p)
-}
-
-func (b *lockedBuffer) Close() error { return nil }
 
 // except returns a Hook that calls h for all accounts but one.
 func except(spared string, h double.Hook) double.Hook {

@@ -28,21 +28,21 @@ func TestMemoryStoreReleasesMemory(t *testing.T) {
 	testenv.Slow(t)
 	s := NewMemoryStore()
 	ctx := context.Background()
-	before := heap()
+	before := testenv.Heap()
 	const n = 50_000
 	for i := range n {
 		if _, err := s.Enable(ctx, usualRegistration(i, "n"), 0); err != nil {
 			t.Fatal(err)
 		}
 	}
-	full := heap()
+	full := testenv.Heap()
 	for i := range n {
 		if _, err := s.Remove(ctx, usualRegistration(i, "").Account, Key{}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if after := heap(); full-after < 8<<20 || after-before > 1<<20 {
-		t.Errorf("%.0f bytes before, %.0f with %d registrations, %.0f after",
+	if after := testenv.Heap(); full-after < 8<<20 || after-before > 1<<20 {
+		t.Errorf("%d bytes before, %d with %d registrations, %d after",
 			before, full, n, after)
 	}
 	runtime.KeepAlive(s)

@@ -1,5 +1,6 @@
 // Package double contains the Store and the Publisher that the tests of all
-// modules use in place of a database and a push service.
+// modules use in place of a database and a push service. It also has a log file
+// and a certificate for them.
 //
 // A Publisher that needs no record is a push.PublisherFunc. A Store that only
 // hides the optional abilities of s is struct{ push.Store }{s}.

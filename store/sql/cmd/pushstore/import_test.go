@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
 )
@@ -441,16 +442,10 @@ func TestPlanIsSmall(t *testing.T) {
 	const lines = 5000
 	var text bytes.Buffer
 	writeLines(&text, lines)
-	heap := func() int {
-		runtime.GC()
-		var m runtime.MemStats
-		runtime.ReadMemStats(&m)
-		return int(m.HeapAlloc)
-	}
-	before := heap()
+	before := testenv.Heap()
 	p, err := makePlan(entries(bytes.NewReader(text.Bytes())))
 	require.NoError(t, err)
-	assert.Less(t, (heap()-before)/lines, 500/4)
+	assert.Less(t, (testenv.Heap()-before)/lines, 500/4)
 	assert.Len(t, p, lines)
 	runtime.KeepAlive(&text)
 }
