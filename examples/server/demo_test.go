@@ -212,7 +212,7 @@ func TestAfterDemo(t *testing.T) {
 	// chat.
 	for _, c := range [][3]string{
 		{"juliet", "urn:xmpp:chat-markers:0", "displayed"},
-		{"nurse", "http://jabber.org/protocol/chatstates", "active"},
+		{"nurse", "http://jabber.org/protocol/chatstates", "composing"},
 	} {
 		if err := romeo.Send(element.New("", "message", "type", "chat", "to",
 			c[0]+"@localhost").Add(

@@ -328,10 +328,10 @@ func overTCP(t *testing.T, dir string) (*world, func(user, resource string) *pee
 	}
 }
 
-// TestChatOpenElsewhere opens a chat on the laptop, while the phone has no
+// TestTypingElsewhere types in a chat on the laptop, while the phone has no
 // session. The laptop only reports this by a chat state, which is not archived.
 // The next notification must not count the messages of that chat.
-func TestChatOpenElsewhere(t *testing.T) {
+func TestTypingElsewhere(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds of real time")
 	}
@@ -358,9 +358,9 @@ func TestChatOpenElsewhere(t *testing.T) {
 	say(romeo, "one", "1")
 	say(romeo, "two", "2")
 	w.ok(laptop.Send(element.New("", "message", "to", "romeo@localhost", "type",
-		"chat").Add(element.New("http://jabber.org/protocol/chatstates", "active"))))
+		"chat").Add(element.New("http://jabber.org/protocol/chatstates", "composing"))))
 	_, err := romeo.Receive(ctx, func(e *element.Element) bool {
-		return e.Child("http://jabber.org/protocol/chatstates", "active") != nil
+		return e.Child("http://jabber.org/protocol/chatstates", "composing") != nil
 	})
 	w.ok(err)
 	say(nurse, "three", "1")
