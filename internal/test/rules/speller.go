@@ -98,6 +98,7 @@ func (s *speller) event(ev push.Event) push.Event {
 	case push.ChatChanged:
 		e.Chat = s.jid(e.Chat)
 		return e
+	default: // the other events have no address to spell
 	}
 	return ev
 }
