@@ -117,7 +117,8 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 
 // sendUntil is like sendPending, but begins no publish after the time last. Its
 // reply might come too late, and the next Engine would then repeat it. While the
-// last replies are on their way, sendUntil already uses the Keeper.
+// last replies are on their way, sendUntil already uses the Keeper. But if the
+// Store fails, sendUntil goes on sending, because the rest would be lost.
 func (e *Engine) sendUntil(ctx context.Context, last time.Time) {
 	beginning, stop := context.WithDeadline(ctx, last)
 	defer stop()
@@ -125,8 +126,10 @@ func (e *Engine) sendUntil(ctx context.Context, last time.Time) {
 	if beginning.Err() == nil {
 		return
 	}
-	e.dispatcher.stopSending()
-	e.storeSnapshots(ctx)
+	if !e.storeStats.isFailing() {
+		e.dispatcher.stopSending()
+		e.storeSnapshots(ctx)
+	}
 	e.sendPending(ctx) // for the replies, and for events that wait for the Store
 }
 

@@ -283,6 +283,9 @@ func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) int {
 				l.writeFails = 0
 			}
 			e.updateSnapshot(en)
+			if en.writeSlot != nil && en.hasUnsent() { // the time may not suffice for all
+				en.writeSlot.MoveToFront()
+			}
 		}
 		if left == 0 {
 			return 0

@@ -190,8 +190,7 @@ type Config struct {
 	//
 	// Close also stores which stanzas in the queues of sessions have notified,
 	// so that they do not notify again after a restart. Unless Keep is KeepAll,
-	// it does so for at most 10,000 accounts, and spends at most five
-	// seconds.
+	// it does so for at most 10,000 accounts.
 	Keep KeepMode
 
 	// Strict is for development and tests of a host. Handle then returns an

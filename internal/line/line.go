@@ -195,6 +195,17 @@ func (t *Task) Hurry() {
 	l.add(t, true)
 }
 
+// MoveToFront lets a waiting task go before the others. Unlike Hurry, it does
+// not use the slots for phone calls.
+func (t *Task) MoveToFront() {
+	l := t.line
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if t.place != nil {
+		l.others.MoveToFront(t.place)
+	}
+}
+
 // Cancel removes a waiting task from its Line. It returns false if the task has
 // already got its slot.
 func (t *Task) Cancel() bool { return t.line.leave(t, ErrGaveUp) != nil }

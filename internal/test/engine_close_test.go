@@ -521,7 +521,7 @@ func TestCloseGivesUp(t *testing.T) {
 		"Keeper":               {accept, keeper(nil), 2},
 		"Keeper that fails":    {unreachable, keeper(double.Failing(on(), "Keep")), 2},
 		"a reply is awaited":   {silent, keeper(nil), 9},
-		"a write fails":        {accept, keeper(double.Failing(on(), "Update")), 49},
+		"a write fails":        {accept, keeper(double.Failing(on(), "Update")), 54},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var last atomic.Int64
@@ -706,5 +706,38 @@ func TestCloseStoresWhileItWaits(t *testing.T) {
 		assert.EqualError(t, closeWithin(t, e, 8*time.Second), "push: closed with 0 "+
 			"notifications unsent; 1 publishes had no reply yet, so their phones may ring twice")
 		pass(time.Minute)
+	})
+}
+
+// A notification that is decided late must not wait behind the histories.
+func TestCloseStoresNotificationsFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		slowKeep := double.NewStore(double.Slow(700*time.Millisecond, "Keep"))
+		slowList := double.Slow(4500*time.Millisecond, "List")
+		store := &double.Store{Store: slowKeep.Full(), Before: slowList}
+		cfg := Config{Publisher: &svc, Store: store.Full(), HookTimeout: time.Millisecond}
+		e := newEngine(t, cfg)
+		sleeping(t, e, users(400)...)
+		svc.Take()
+		keep(t, store, juliet, phone)
+		handle(t, e, offline("m2"))
+		_ = closeWithin(t, e, 8*time.Second) // the time is too short for all histories
+		e = newEngine(t, cfg)
+		pass(time.Minute)
+		assert.Equal(t, []string{juliet}, accounts(svc.Take()))
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// If the database has stopped before the server, Close can only send.
+func TestCloseSendsLongerWhileStoreFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: acceptAfter(500 * time.Millisecond)}
+		store := double.NewStore(double.Failing(on(), "Keep", "Update")).Full()
+		e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: Policy{ServiceInFlight: 2}})
+		raise(t, e, message("m1"), users(20)...)
+		_ = closeWithin(t, e, 8*time.Second)
+		assert.Equal(t, 20, len(svc.Take()))
 	})
 }
