@@ -408,30 +408,37 @@ func (s *Session) report(entries []entry, event eventMaker, r rank) {
 func (s *Session) reportAcknowledged(n int) {
 	var frozen []frozenEntry
 	for i := range s.entries[:n] {
-		if i < int(s.reported) || s.entries[i].isOld || s.entries[i].isFromStorage() {
-			frozen = append(frozen, s.freeze(&s.entries[i]))
+		e := &s.entries[i]
+		e.isOld = e.isOld || i < int(s.reported)
+		if e.isOld || e.mayBeFromStorage() {
+			frozen = append(frozen, s.freeze(e))
 		}
 	}
 	if len(frozen) == 0 {
 		return
 	}
 	s.account.post(step{rank: rankYields, build: func() push.Event {
-		ids := make([]string, len(frozen))
-		for i, e := range frozen {
-			ids[i] = e.id
+		ids := make([]string, 0, len(frozen))
+		for _, e := range frozen {
 			if e.id == "" {
 				st, _ := s.stanzaOf(e)
-				ids[i] = st.ID
+				e.id = st.ID
 			}
+			if e.isOld || s.account.host.readsDelay(e.Element) {
+				ids = append(ids, e.id)
+			}
+		}
+		if len(ids) == 0 {
+			return nil
 		}
 		return push.Acknowledged{Session: s.ID(), IDs: ids}
 	}})
 }
 
-// isFromStorage reports whether an acknowledged message seems to come from
+// mayBeFromStorage reports whether an acknowledged message can come from
 // offline storage, because no call of Host.Message belongs to it. A Parsed
-// without a text does not show its <delay/>.
-func (e *entry) isFromStorage() bool {
+// without a text shows its <delay/> only in its tokens.
+func (e *entry) mayBeFromStorage() bool {
 	_, isParsed := e.Element.(Parsed)
 	return isParsed && e.mayAlert && e.message != nil && e.message.id != "" && !e.message.reported
 }
@@ -600,3 +607,13 @@ func isRepeat(account string, first, again []byte) bool {
 
 // isDelayed reports whether a stanza has a <delay/> (XEP-0203).
 func isDelayed(data []byte) bool { return bytes.Contains(data, []byte(nsDelay)) }
+
+// readsDelay is isDelayed for an Element. It calls methods of e, so account.mu
+// must not be held.
+func (h *Host) readsDelay(e Element) (found bool) {
+	_ = h.hostCode.Guard(func() error {
+		found = isDelayed(xmlOf(e))
+		return nil
+	})
+	return found
+}

@@ -521,3 +521,14 @@ func TestRepliesWakeNobody(t *testing.T) {
 		w.want()
 	})
 }
+
+// In a cluster, another node calls Message. The acknowledgement of such a
+// message must not cost an entry in the log.
+func TestParsedOfOtherNodeNeedsNoEvent(t *testing.T) {
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		s.ToClient(parsed{tokens: pushhost.AddStanzaID(alertOfBot("Hi"), juliet, "1")})
+		s.FromClient(ack(1))
+		w.wantReports()
+	})
+}

@@ -117,10 +117,7 @@ func (h *Host) readOutgoing(account string, e Element) outgoing {
 		out.isDelayed = hasDelay(&out.stanza)
 		// A Parsed need not provide its text, but skipRepeat may have to know.
 		if out.stanza.XML == "" && h.Resending == ResendUnknown {
-			_ = h.hostCode.Guard(func() error {
-				out.isDelayed = isDelayed(xmlOf(e))
-				return nil
-			})
+			out.isDelayed = h.readsDelay(e)
 		}
 		if out.stanza.History {
 			out.old = oldMessageIn(account, e, &out.stanza)
