@@ -262,7 +262,7 @@ func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 
 // HandleTo does the same as Handle, but writes the Decision to d. The caller
 // can reuse d to save allocations. d may be nil.
-func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
+func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) (err error) {
 	if !e.ensureStarted() {
 		return errNotCreated
 	}
@@ -281,10 +281,13 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) error {
 		return e.handle(ctx, ev, d)
 	}
 	began := time.Now()
-	if err := e.handle(ctx, ev, d); err != nil {
-		return err
-	}
-	return e.checkStrictly(copyEvent(ev, unedited), d, began)
+	checked := copyEvent(ev, unedited)
+	defer func() { // also if a quick Observer ends the goroutine
+		if err == nil {
+			err = e.checkStrictly(checked, d, began)
+		}
+	}()
+	return e.handle(ctx, ev, d)
 }
 
 // The method handle handles an event in these steps:

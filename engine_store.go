@@ -678,10 +678,12 @@ func (e *Engine) decideDeferred(en *entry) {
 			l.work.Since = p.arrived
 			ctx := e.hookContext(&l.work, p.isCall)
 			if !e.callDecisionHooks(ctx, en, p.ev, &f) || len(l.deferred) == 0 {
-				return // Close has removed the deferred events
+				return // Close or AccountRemoved has removed the deferred events
 			}
 		}
-		e.decideOldest(en, &f)
+		if l.deferred[0] == p {
+			e.decideOldest(en, &f)
+		}
 	}
 }
 

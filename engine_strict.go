@@ -116,6 +116,8 @@ type strictAccount struct {
 	// sessionsForgotten is set if the method open has removed sessions. An open
 	// session can then be missing from the map sessions.
 	sessionsForgotten bool
+	// closed contains the IDs of the sessions that were closed last.
+	closed []string
 	// texts contains the hash of each stanza's text, by the stanza's ID.
 	texts map[string]uint64
 	// messageIDs contains the IDs that the host has given to each message. The
@@ -163,7 +165,7 @@ const (
 	maxStrict         = 10_000 // accounts
 	maxStrictSessions = 1024   // sessions of an account
 	maxStrictTexts    = 1024   // elements of strictAccount.texts and messageIDs
-	maxStrictIDs      = 16     // IDs of a message
+	maxStrictIDs      = 16     // IDs of a message, and of closed sessions
 )
 
 // tooManyUnanswered is the number of publishes without a reply that show a
@@ -421,6 +423,7 @@ func (c *eventCheck) checkClose() {
 			"otherwise it is notified of stanzas that it has received", cutID(c.subject.ID))
 	}
 	delete(c.account.sessions, c.subject.ID)
+	c.account.closed = newest(append(c.account.closed, c.subject.ID), maxStrictIDs)
 }
 
 // checkJoined checks RoomMessage.Joined.
@@ -445,7 +448,9 @@ func (c *eventCheck) checkEnable(ev PushEnable) {
 				"use the event that ParseRequest returns", cutJID(ev.Service))
 		}
 	}
-	if c.subject.ID != "" && c.account.isClosed(c.subject.ID) { // an operator has no session
+	// An operator has no session. A client's can end while the Store is called.
+	id := c.subject.ID
+	if id != "" && c.account.isClosed(id) && !slices.Contains(c.account.closed, id) {
 		c.report("session", "session %q is not open; raise SessionOpen when a resource is "+
 			"bound, before the client can enable push; "+
 			"otherwise the device never counts as online", cutID(c.subject.ID))

@@ -271,6 +271,10 @@ func (e *Engine) queueRemoval(en *entry, p *deferredEvent) {
 		p.fail(en, errTooManyChanges)
 		return
 	}
+	// The removal of an account ends the sessions that its earlier events name.
+	for rm.reason == ReasonAccount && len(l.deferred) > 0 {
+		e.decideOldest(en, new(Facts))
+	}
 	e.decideInBackground(en, p.ev, new(Facts), &rm.decision)
 	l.removals = append(l.removals, rm)
 	e.removalCount.Add(1)

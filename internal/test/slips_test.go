@@ -165,3 +165,30 @@ func TestStrictSlips(t *testing.T) {
 	_, err = e.Handle(t.Context(), Offline{Account: juliet, Stanza: Stanza{ID: "1", Body: "Hi"}})
 	assert.ErrorContains(t, err, "ClassImportant")
 }
+
+// A slow Store changes the order of the Decisions. That is no slip of the host.
+func TestSlowStoreIsNoSlip(t *testing.T) {
+	for _, events := range [][]Event{
+		{PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession}},
+		{
+			HibernationStart{Session: phoneSession}, SessionClose{Session: phoneSession},
+			AccountRemoved{Account: juliet},
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			log := &lines{level: slog.LevelWarn}
+			store := double.NewStore(double.Slow(time.Second))
+			cfg := Config{Publisher: accept, Store: store, Logger: slog.New(log), Strict: true}
+			e := newEngine(t, cfg)
+			defer closeAtOnce(t, e)
+			handle(t, e, SessionOpen{Session: phoneSession})
+			for _, ev := range events {
+				go func() { _, _ = e.Handle(t.Context(), ev) }()
+				synctest.Wait()
+			}
+			pass(time.Minute)
+			assert.Empty(t, e.Misuses())
+			assert.Empty(t, log.String())
+		})
+	}
+}

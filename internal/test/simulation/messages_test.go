@@ -32,9 +32,6 @@ type device struct {
 	// removedAt is when the library was done with its removal, and deletedAt
 	// when its row was deleted in the database. They can be forever.
 	removedAt, deletedAt time.Duration
-	// mayBeGone is set from a possible end of its registration until it has a
-	// new one.
-	mayBeGone bool
 
 	inFlight, backoff spans // its publishes, and the pauses after failed ones
 	failingSince      time.Duration
@@ -329,8 +326,8 @@ func (u *user) ended(c *client) {
 	}
 }
 
-// doubt records that the device may no longer be registered.
-func (d *device) doubt() {
+// unregister records that the device's registration may have ended.
+func (d *device) unregister() {
 	if d.since != forever {
 		d.since = forever
 		d.doubts.begin(d.now())
@@ -340,20 +337,15 @@ func (d *device) doubt() {
 	}
 }
 
-// unregister records that the device's registration may have ended.
-func (d *device) unregister() {
-	d.doubt()
-	d.mayBeGone = true
-}
-
 // enabled records that the server has confirmed a request to enable push.
 func (d *device) enabled() {
-	d.since = d.now()
-	d.doubts[len(d.doubts)-1].to = d.now()
-	if !d.mayBeGone {
+	if d.since != forever {
 		return
 	}
-	d.mayBeGone = false
+	d.since = d.now()
+	for _, doubt := range d.doubts {
+		doubt.to = min(doubt.to, d.now())
+	}
 	for _, m := range d.messages {
 		m.fates[d.name].isBeforeEnable = true
 	}
@@ -441,7 +433,7 @@ func (d *device) isKnownAsRead(m *message, ring time.Duration) bool {
 	if readAt == 0 || m.displaced || f.isBeforeEnable {
 		return false
 	}
-	if !m.archived && !m.inRoom || d.outages.overlap(m.at, ring) {
+	if d.outages.overlap(m.at, ring) {
 		return false
 	}
 	return uncovered(readAt, ring, d.excusesForEvents(readAt, ring)) > 10*time.Millisecond

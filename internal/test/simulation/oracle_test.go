@@ -285,14 +285,14 @@ func (d *device) mayRingDeleted() bool {
 	switch {
 	case d.deletedAt < d.listedAt && d.listedAt < now: // the Store has said so
 		return false
-	case since <= d.deletedAt, d.down.overlap(now, now), d.storeFailedAt >= since:
+	case since <= d.deletedAt, d.down.overlap(now, now), d.listFailedAt >= since:
 		return true
 	}
 	// The read for this publish must be late. That for an earlier publish must
 	// have failed, or still be on its way.
 	waits := d.excusesForStore()
 	for _, pub := range d.publishes {
-		hasRead := pub.from-deletedFor > max(d.deletedAt, d.storeFailedAt)
+		hasRead := pub.from-deletedFor > max(d.deletedAt, d.listFailedAt)
 		if hasRead && pub.process == d.process && uncovered(pub.from, now, waits) > 0 {
 			return false
 		}
@@ -415,15 +415,17 @@ func (p *process) looksLike(mistake string) bool {
 	case strings.Contains(mistake, "no <a/> has ever reached"):
 		return !p.hasAck
 	case strings.Contains(mistake, "no reply has ever arrived"):
-		isOfService := func(tr trouble) bool { return slices.Contains(services, tr.what) }
-		return slices.ContainsFunc(p.troubles, isOfService)
-	case strings.Contains(mistake, "is not open") && p.endedInRequest:
-		return true
+		return p.missedReply
 	}
-	hidesEvents := func(tr trouble) bool {
-		return tr.what == "cluster" || tr.what == "Quick" && tr.how == "exits"
+	return false
+}
+
+// checkLog checks a record of the log.
+func (s *server) checkLog(u *user, text string) {
+	s.checkPrivate(text)
+	if strings.Contains(text, "an event seems to be wrong") {
+		s.breaks(u, "a correct server is not blamed", "%s", text)
 	}
-	return slices.ContainsFunc(p.troubles, hidesEvents)
 }
 
 // report calls Message or Offline, and checks how long the server has waited.

@@ -191,9 +191,9 @@ type process struct {
 	// lateVetoes counts the calls of VetoStanza that exceed their time.
 	lateVetoes int
 	startedAt  time.Duration
-	// hasAck is set when a client has acknowledged stanzas, and endedInRequest
-	// when a session has ended while its request was running.
-	hasAck, endedInRequest bool
+	// hasAck is set when a client has acknowledged stanzas, and missedReply when
+	// a push service has not replied to a publish at once.
+	hasAck, missedReply bool
 	// See keptFailed.
 	keptCalls int
 	keptSince time.Duration
@@ -367,7 +367,7 @@ func (p *process) callStore(ctx context.Context, method, account string) (err er
 	}
 	hadSession := u != nil && u.hasSession()
 	if tr := p.troubleOf(method, u); tr != nil {
-		err = p.sufferInStore(ctx, tr, u)
+		err = p.sufferInStore(ctx, tr, method, u)
 	} else {
 		err = p.query(ctx, method, u)
 	}
@@ -414,7 +414,8 @@ func (p *process) query(ctx context.Context, method string, u *user) error {
 }
 
 // sufferInStore is like suffer, and records the call. For Kept, u is nil.
-func (p *process) sufferInStore(ctx context.Context, tr *ongoing, u *user) (err error) {
+func (p *process) sufferInStore(ctx context.Context, tr *ongoing, method string,
+	u *user) (err error) {
 	var call *span
 	if u == nil {
 		call = p.unrestored.begin(p.now())
@@ -429,8 +430,8 @@ func (p *process) sufferInStore(ctx context.Context, tr *ongoing, u *user) (err 
 		if err != nil {
 			call.to += storeRetry
 		}
-		if err != nil && u != nil {
-			u.storeFailedAt = p.now()
+		if err != nil && method == "List" {
+			u.listFailedAt = p.now()
 		}
 	}()
 	return p.suffer(ctx, tr)
@@ -465,6 +466,7 @@ func (p *process) Publish(ctx context.Context, n *push.Notification) (err error)
 	defer func() { d.published(pub, n, err, isIgnored) }()
 	if tr != nil {
 		pub.hangs = tr.how == "hangs"
+		p.missedReply = p.missedReply || replies[tr.how] == nil
 		return p.suffer(ctx, tr)
 	}
 	return p.wait(ctx, 50*time.Millisecond)
@@ -508,7 +510,7 @@ func (l logger) Handle(ctx context.Context, r slog.Record) error {
 		}
 	}
 	l.lock()
-	l.checkPrivate(r.Message + text.String())
+	l.checkLog(l.byJID[account], r.Message+text.String())
 	l.unlock()
 	return l.callHook(ctx, "Logger", account)
 }

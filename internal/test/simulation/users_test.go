@@ -40,10 +40,10 @@ type user struct {
 	// activeAt is when something last happened that can need the Store.
 	activeAt time.Duration
 	lastRead time.Duration
-	// listedAt is when List last succeeded, and storeFailedAt when any call of
-	// the Store last failed.
-	listedAt, storeFailedAt time.Duration
-	removing                bool // the Store has not made the last removal
+	// listedAt is when List last succeeded, and listFailedAt when it last
+	// failed.
+	listedAt, listFailedAt time.Duration
+	removing               bool // the Store has not made the last removal
 	// needsStore contains the times in which the account was not in memory for
 	// certain, or was being changed. unread is the current one of the former.
 	needsStore spans
@@ -141,7 +141,9 @@ func (u *user) addClient(name string) {
 	u.logIn(c)
 	if name != "laptop" {
 		service := pick(u.dice, services...)
-		u.devices = append(u.devices, &device{user: u, name: name, service: service})
+		d := &device{user: u, name: name, service: service}
+		d.unregister()
+		u.devices = append(u.devices, d)
 		u.enable(c)
 	}
 }
@@ -260,7 +262,6 @@ func (u *user) enable(c *client) {
 // request sends a request of a client, and calls answered later.
 func (u *user) request(c *client, payload []byte, answered func(error)) {
 	u.note(u, "%s asks: %.8s", c.name, payload)
-	u.device(c.name).doubt()
 	c.asking = true
 	c.frozen = true
 	session := c.session
@@ -423,7 +424,6 @@ func (u *user) logOut(c *client) {
 func (u *user) end(c *client) {
 	u.note(u, "%s's session ends", c.name)
 	u.activeAt = u.now()
-	u.process.endedInRequest = u.process.endedInRequest || c.asking
 	queue := c.queue
 	u.dropHeld(c)
 	c.session.Close()
