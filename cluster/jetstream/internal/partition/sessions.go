@@ -27,6 +27,9 @@ type location struct {
 	// began or ended. This connection is not expected to have received earlier
 	// messages.
 	Since uint64
+	// Replaced is the number of the event with which a session on another node
+	// took this session's registration, or zero.
+	Replaced uint64
 }
 
 // departure describes the move of a session from a node to another one.
@@ -173,6 +176,7 @@ func (s *State) locateSession(a *account, d *Decided, out *Out) bool {
 		next := location{ID: id, JID: ev.JID, Origin: d.Origin, Since: d.Number}
 		if h.isOn(d.Origin.Node) {
 			next.Since = h.Since // the node only announces the session again
+			next.Replaced = h.Replaced
 		} else if h != nil {
 			s.move(h, d, out)
 			next.Left = h.Left
@@ -233,8 +237,11 @@ func (s *State) move(h *location, d *Decided, out *Out) {
 // followSession updates the location of a session for an event that neither
 // begins nor ends it.
 func (s *State) followSession(a *account, h *location, d *Decided, out *Out) {
-	switch d.Event.(type) {
+	switch ev := d.Event.(type) {
+	case push.AckDelayed:
+		s.notifyOfReplaced(a, h, ev.Stanzas, out)
 	case push.HibernationStart:
+		s.notifyOfReplaced(a, h, ev.Stanzas, out)
 		s.notifyOfLost(a, h, d, out)
 		h.Since = d.Number
 	case push.HibernationEnd:
@@ -494,12 +501,54 @@ func (s *State) notifyOfLost(a *account, h *location, end *Decided, out *Out) {
 		if accounted[st.ID] || st.Details != nil && accounted[st.Details.RoomID] {
 			continue
 		}
-		st.Archived = st.Archived || !m.Room
-		st.NotQueued = true
-		ev := push.AckDelayed{Session: session, Stanzas: []push.Stanza{st}}
-		d := Decided{Number: m.Number, At: s.now, Event: ev, Origin: end.Origin, vetoes: m.Vetoes}
-		s.handle(a, &d, out)
-		out.Decided = append(out.Decided, d)
+		s.raiseLost(a, m, session.ID, end.Origin, out)
+	}
+}
+
+// raiseLost raises AckDelayed for a message that has not reached a session.
+func (s *State) raiseLost(a *account, m *recentMessage, session string, by Origin, out *Out) {
+	st := m.Event.Stanza
+	st.Archived = st.Archived || !m.Room
+	st.NotQueued = true
+	id := push.SessionID{Account: a.name, ID: session}
+	ev := push.AckDelayed{Session: id, Stanzas: []push.Stanza{st}}
+	d := Decided{Number: m.Number, At: s.now, Event: ev, Origin: by, vetoes: m.Vetoes}
+	s.handle(a, &d, out)
+	out.Decided = append(out.Decided, d)
+}
+
+// noteReplaced sets location.Replaced for the sessions that d has replaced.
+func (a *account) noteReplaced(d *Decided) {
+	for _, c := range d.Decision.Changes {
+		h := a.location(c.Session)
+		if c.Reason == push.ReasonNewerSession && h != nil && !h.isOn(d.Origin.Node) {
+			h.Replaced = d.Number
+		}
+	}
+}
+
+// notifyOfReplaced is called with stanzas that the session h has not
+// acknowledged. If its device has logged in on another node, they notify nobody
+// (rule R1), and that node does not know of those from before the login. So
+// notifyOfReplaced raises them for the new session.
+func (s *State) notifyOfReplaced(a *account, h *location, stanzas []push.Stanza, out *Out) {
+	if h.Replaced <= h.Since {
+		return
+	}
+	sessions := a.Status(s.now).Sessions
+	old := findSession(sessions, h.ID)
+	newer := slices.IndexFunc(sessions, func(o push.SessionStatus) bool {
+		return old != nil && old.Superseded && o.IsBound && o.Bound == old.Bound
+	})
+	if newer < 0 {
+		return
+	}
+	for i := range a.recent {
+		m := &a.recent[i]
+		isSame := func(st push.Stanza) bool { return st.ID == m.Event.Stanza.ID }
+		if m.Number < h.Replaced && m.mustReach(h.ID) && slices.ContainsFunc(stanzas, isSame) {
+			s.raiseLost(a, m, sessions[newer].ID, h.Origin, out)
+		}
 	}
 }
 

@@ -615,3 +615,23 @@ func TestNodeOfUnreachablePhoneDies(t *testing.T) {
 	}
 	assert.Equal(t, map[push.Key]int{phone: 3}, told)
 }
+
+// The phone logs in on node a while its connection to node b is dead. Of three
+// messages, only the one that neither session has got may notify it.
+func TestLoginOnOtherNode(t *testing.T) {
+	newer := push.SessionID{Account: julietsPhone.Account, ID: "newer"}
+	queue := []push.Stanza{fromRomeo("lost").Stanza, fromRomeo("later").Stanza}
+	for _, report := range []push.Event{
+		push.AckDelayed{Session: julietsPhone, Stanzas: queue},
+		push.HibernationStart{Session: julietsPhone, Stanzas: queue},
+	} {
+		s := newStory(t)
+		s.happens(nodeA, fromRomeo("received"), fromRomeo("lost"),
+			push.SessionOpen{Session: newer, JID: newer.Account + "/phone"}, fromRomeo("later"))
+		s.takeOver()
+		s.happens(nodeB, report, report, push.SessionClose{Session: julietsPhone})
+		received := &push.Received{IDs: []string{"later"}}
+		s.happens(nodeA, push.SessionClose{Session: newer, Received: received})
+		assert.Equal(t, []string{"lost"}, s.notified, report.Name())
+	}
+}

@@ -443,6 +443,7 @@ func (s *State) processEvent(d *Decided, out *Out) {
 	}
 	s.handle(a, d, out)
 	s.keepRecent(a, d)
+	a.noteReplaced(d)
 	if _, ok := d.Event.(push.AccountRemoved); ok {
 		a.locations = nil
 		a.recent = nil
