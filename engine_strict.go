@@ -602,7 +602,9 @@ func init() {
 	probe.NoteSlip = func(dispatcher, event any, account string) string {
 		d := Decision{Account: account, Reason: ReasonNoRegistration}
 		d.Detail = slipOf(event.(Event), &d)
-		dispatcher.(*Dispatcher).logSlip(&d)
+		if dispatcher != nil {
+			dispatcher.(*Dispatcher).logSlip(&d)
+		}
 		return d.Detail
 	}
 }

@@ -40,5 +40,5 @@ var Lane func(account any, service, node string, now time.Time) sendqueue.Lane
 
 // NoteSlip is for the node of a cluster. It returns the Decision.Detail for a
 // push.Event whose account has no registration, and lets a *push.Dispatcher log
-// it once. Package push sets this variable.
+// it once. The dispatcher can be nil. Package push sets this variable.
 var NoteSlip func(dispatcher, event any, account string) string

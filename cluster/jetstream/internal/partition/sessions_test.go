@@ -635,3 +635,21 @@ func TestLoginOnOtherNode(t *testing.T) {
 		assert.Equal(t, []string{"lost"}, s.notified, report.Name())
 	}
 }
+
+// The owner names the slips of a host. A late event of a session that has moved
+// is none, and neither is an event of an account without registrations.
+func TestSlips(t *testing.T) {
+	s := newStory(t)
+	s.happens(nodeA, push.HibernationEnd{Session: julietsPhone})
+	detail := func(account, session string) string {
+		ev := push.HibernationStart{Session: push.SessionID{Account: account, ID: session}}
+		batch := &Batch{Origin: nodeB, Number: s.Seq + 1, Events: []push.Event{ev}}
+		var out Out
+		s.Batch(batch.Number, s.now, batch, &out)
+		return out.Decided[0].Decision.Detail
+	}
+	assert.Contains(t, detail("Juliet@example.com", "phone"), "not a bare JID")
+	assert.Contains(t, detail(julietsPhone.Account, "wrong"), "no open session")
+	assert.Empty(t, detail(julietsPhone.Account, "phone"))
+	assert.Empty(t, detail("nurse@example.com", "phone"))
+}

@@ -31,6 +31,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/probe"
 )
 
 // This file contains the State of a partition, and its accounts.
@@ -430,6 +431,9 @@ func (s *State) processEvent(d *Decided, out *Out) {
 	subject := d.Event.Subject()
 	d.Decision.Account = subject.Account
 	a := s.account(subject.Account, createsAccount(d.Event))
+	if a == nil { // the log need not know the sessions of such an account
+		d.Decision.Detail = probe.NoteSlip(nil, d.Event, subject.Account)
+	}
 	if subject.ID != "" && (a == nil || !s.locateSession(a, d, out)) {
 		d.Decision.Reason = push.ReasonUnknownSession
 		return
