@@ -44,6 +44,7 @@ func largeEvent(account string, number, size int) push.Event {
 // as it can store. The events must wait until the log was shortened, and all
 // must be accepted.
 func TestStorageLimit(t *testing.T) {
+	testenv.SecondTry(t, "on an overloaded machine, the log can answer too late")
 	skipShort(t)
 	t.Parallel()
 	t.Run("of the account", func(t *testing.T) {
@@ -73,10 +74,6 @@ func overfill(t *testing.T, conn *nats.Conn) {
 				ev := largeEvent(userAccount(int(i%accounts)), int(i), 20_000)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				_, err := n.Handle(ctx, ev)
-				// On an overloaded machine, the log can answer too late.
-				for errors.Is(err, ErrUnreachable) && ctx.Err() == nil {
-					_, err = n.Handle(ctx, ev)
-				}
 				cancel()
 				if err != nil {
 					t.Errorf("event %d: %v", i, err)
@@ -332,6 +329,7 @@ func TestEditedRetention(t *testing.T) {
 // TestEditedCopies reduces the number of copies of the log. Nodes report this
 // and continue.
 func TestEditedCopies(t *testing.T) {
+	testenv.SecondTry(t, "NATS elects a leader after the edit, which can take long")
 	skipShort(t)
 	t.Parallel()
 	addrs := freeAddrs(3)
@@ -354,17 +352,7 @@ func TestEditedCopies(t *testing.T) {
 			return strings.Contains(strings.Join(n.Status().Edited, "\n"), says)
 		}, time.Minute, 20*time.Millisecond)
 	}
-	var err error
-	for range 20 { // wait for the election of a leader
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		_, err = n.Handle(ctx,
-			enable(juliet))
-		cancel()
-		if !errors.Is(err, ErrUnreachable) {
-			break
-		}
-	}
-	require.NoError(t, err)
+	handle(t, n, enable(juliet))
 }
 
 // TestCheckCopies checks that a missing copy of the log is reported after a

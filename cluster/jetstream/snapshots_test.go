@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"iter"
@@ -147,6 +146,7 @@ func manyPhones(n int) (push.Store, iter.Seq2[push.Registration, error]) {
 // notifies one of these phones.
 func TestTakeoverOfMany(t *testing.T) {
 	testenv.Slow(t)
+	testenv.SecondTry(t, "on an overloaded machine, the log can answer too late")
 	skipShort(t)
 	t.Parallel()
 	svc := new(double.Publisher)
@@ -171,10 +171,6 @@ func TestTakeoverOfMany(t *testing.T) {
 	store, phones := manyPhones(*manyAccounts)
 	began := time.Now()
 	n, err := a.Import(t.Context(), store, phones)
-	// An overloaded machine may need longer.
-	for errors.Is(err, ErrUnreachable) && time.Since(began) < 2*time.Minute {
-		n, err = a.Import(t.Context(), store, phones)
-	}
 	require.NoError(t, err)
 	require.Equal(t, *manyAccounts, n)
 	imported := time.Since(began)
