@@ -41,42 +41,57 @@ var (
 	lost   = push.Key{Service: "push.example.net", Node: "lost"}
 )
 
-// chromium is the browser for all tests. They share it because its start takes
-// longer than most tests.
-var chromium struct {
-	once sync.Once
-	ctx  context.Context // nil if Chromium is not installed
-	stop func()
-	err  error
+// chromium is a browser that tests share, because its start takes longer than
+// most tests.
+type chromium struct {
+	names []string // of programs; the first one that is installed runs
+	once  sync.Once
+	ctx   context.Context // nil if none is installed
+	stop  func()
+	err   error
 }
+
+var (
+	full = &chromium{names: []string{"chromium", "chromium-browser", "google-chrome"}}
+	// shell needs half of the processor time, but shows no notifications.
+	shell = &chromium{names: append([]string{"chromium-headless-shell"}, full.names...)}
+)
 
 func TestMain(m *testing.M) {
 	code := m.Run()
-	if chromium.stop != nil {
-		chromium.stop()
+	for _, c := range []*chromium{full, shell} {
+		if c.stop != nil {
+			c.stop()
+		}
 	}
 	os.Exit(code)
 }
 
-// browser returns the context of Chromium, which it starts at the first call.
-// If Chromium is not installed, browser skips the test.
+// browser returns the context of a browser for the inspector's pages.
 func browser(t *testing.T) context.Context {
+	t.Helper()
+	return shell.context(t)
+}
+
+// context returns the context of the browser, which it starts at the first
+// call. If Chromium is not installed, it skips the test.
+func (c *chromium) context(t *testing.T) context.Context {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("drives a browser")
 	}
-	chromium.once.Do(func() { chromium.ctx, chromium.stop, chromium.err = startChromium() })
-	require.NoError(t, chromium.err)
-	if chromium.ctx == nil {
+	c.once.Do(func() { c.ctx, c.stop, c.err = startChromium(c.names) })
+	require.NoError(t, c.err)
+	if c.ctx == nil {
 		const how = "no Chromium; on Debian: apt-get install chromium"
 		testenv.Missing(t, how)
 	}
-	return chromium.ctx
+	return c.ctx
 }
 
-func startChromium() (ctx context.Context, stop func(), err error) {
+func startChromium(names []string) (ctx context.Context, stop func(), err error) {
 	path := ""
-	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
+	for _, name := range names {
 		if p, err := exec.LookPath(name); err == nil {
 			path = p
 			break

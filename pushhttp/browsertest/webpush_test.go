@@ -132,7 +132,7 @@ func TestWebPush(t *testing.T) {
 	testenv.Slow(t)
 	testenv.SecondTry(t, "the browser is driven through its user interface")
 	t.Parallel()
-	ctx := browser(t)
+	ctx := full.context(t)
 	v, d := newVendor(t), device.New()
 	url := startWebPush(t, v)
 	s := &site{t: t, url: url}
