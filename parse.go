@@ -226,7 +226,7 @@ func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
 		}
 		st.Details.Hidden = hidden
 	}
-	// A message of which nothing is known but its ID may be important.
+	// If only its ID is known, the message may be important.
 	st.NoContent = content == ContentNone && st != Stanza{ID: id}
 	return st, nil
 }

@@ -462,8 +462,8 @@ func TestLogOfOlderVersion(t *testing.T) {
 	a := join(t, conn, "a", acceptAll, func(c *Config) {
 		c.Wait, c.Lease = true, time.Second
 	})
-	// A node adds the setting once, in the background. Only after that can the
-	// test remove the setting for good.
+	// A node adds the setting once, in the background. The test waits for that
+	// before it removes the setting.
 	require.Eventually(t, republishes, time.Minute, 10*time.Millisecond)
 	asBefore(t, conn)
 	logIn(t, a)
