@@ -310,9 +310,6 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) (err error
 // must not be nil.
 func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	subject, n := subjectAndNeeds(ev)
-	if e.policy.WakeBefore > 0 && restoresExtension(ev) {
-		n |= needsRegistrations // for the wake-up, which no later event causes
-	}
 	name := subject.Account
 	d.reset(name)
 	if name == "" || n&addsAccount != 0 { // other events have no further required fields
@@ -349,6 +346,9 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	}
 	e.decide(en, ev, &f, d)
 	e.storeLogins(en, &d.Effects)
+	if e.wakeNeedsRead(en) && !en.storeQueue.pausesReads() {
+		e.startRead(en)
+	}
 	e.reschedule(en)
 	s.mu.Unlock()
 	if e.cfg.Observer != nil || e.logsDecisions || !d.Effects.isEmpty() {
@@ -358,13 +358,6 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 		return e.refuseEnable(enable)
 	}
 	return nil
-}
-
-// restoresExtension reports whether ev restores a hibernated session that the
-// host keeps for longer than normal.
-func restoresExtension(ev Event) bool {
-	r, ok := ev.(SessionRestored)
-	return ok && r.Hibernated && r.Extended
 }
 
 // arrival returns when the host has reported the current event of work, which

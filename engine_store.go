@@ -384,7 +384,17 @@ const (
 	maxRetriesForAdvice = 24 // ten minutes
 )
 
-// readFailed schedules the next read, but only if events or restored
+// wakeNeedsRead reports whether a restored session gets its wake-up (see
+// Policy.WakeBefore) only after the registrations have been read. The shard's
+// mu must be held.
+func (e *Engine) wakeNeedsRead(en *entry) bool {
+	if e.policy.WakeBefore <= 0 || en.Loaded() {
+		return false
+	}
+	return slices.ContainsFunc(en.sessions, (*session).extended)
+}
+
+// readFailed schedules the next read, but only if events, wake-ups or restored
 // notifications cannot go on without it. The shard's mu must be held.
 func (e *Engine) readFailed(en *entry) {
 	l := en.storeQueue
@@ -403,7 +413,8 @@ func (e *Engine) readFailed(en *entry) {
 			e.storeStats.awaitedSince.Store(0)
 		}
 	}
-	isNeeded := len(l.deferred) > 0 || en.restored && en.hasUnsent()
+	forWake := l.readFails < limit && e.wakeNeedsRead(en)
+	isNeeded := len(l.deferred) > 0 || en.restored && en.hasUnsent() || forWake
 	if isNeeded && l.nextRead.IsZero() {
 		l.readFails++
 		l.nextRead = e.now().Add(retryIn(l.readFails))

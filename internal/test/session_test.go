@@ -449,6 +449,42 @@ func TestLoginBeforeLoadNotifiesAgain(t *testing.T) {
 	}
 }
 
+// coldStore has no cache. Its reads take a moment, and fail before readyAt.
+type coldStore struct {
+	Store
+	readyAt time.Time
+}
+
+func (s coldStore) List(ctx context.Context, account string) ([]Registration, error) {
+	time.Sleep(5 * time.Millisecond)
+	if time.Now().Before(s.readyAt) {
+		return nil, io.ErrUnexpectedEOF
+	}
+	return s.Store.List(ctx, account)
+}
+
+// TestRestoreDoesNotWaitForStore checks that the Engine reads the registration
+// for a wake-up in the background, because a server that starts can restore
+// thousands of sessions in a row.
+func TestRestoreDoesNotWaitForStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		began := time.Now()
+		store := coldStore{NewMemoryStore(), began.Add(time.Second)}
+		_, err := store.Enable(t.Context(), Registration{Account: juliet, Key: phone}, 0)
+		require.NoError(t, err)
+		policy := Policy{MaxResume: 3 * time.Hour, WakeBefore: time.Hour}
+		e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: policy})
+		handle(t, e, SessionRestored{
+			Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true, Extended: true,
+		})
+		assert.Zero(t, time.Since(began))
+		pass(2*time.Hour + time.Minute)
+		assert.Len(t, svc.Published(), 1)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
 // TestRestoredWithoutBound checks that a host need not store which registration
 // belongs to a session. If it restores the sessions in the order in which they
 // began, each of them is bound to the same registration as before.
