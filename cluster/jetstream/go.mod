@@ -8,7 +8,7 @@ require (
 	github.com/nats-io/nats.go v1.56.0
 	github.com/nats-io/nkeys v0.4.18
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261228095343-c6a4c10e7f8a
+	github.com/xmpp-push/push v0.0.0-20261228231639-0fbce74bd407
 )
 
 require (

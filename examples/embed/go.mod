@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261228095343-c6a4c10e7f8a
+require github.com/xmpp-push/push v0.0.0-20261228231639-0fbce74bd407
 
 require (
 	golang.org/x/crypto v0.61.0 // indirect
