@@ -251,8 +251,14 @@ func (r *Recorder) registrationsRead(account string, at time.Time, rs []push.Reg
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.shadow(account, at)
+	isFirst := !s.Loaded()
 	if s.setRegistrations(rs, at) && s.accountFile > 0 {
 		s.accountFile = noAccountLine
+		// The time of a restored session's wake-up is counted from the first
+		// read, so a replay needs the account line now.
+		if isFirst && r.engine.policy.WakeBefore > 0 {
+			r.recordAccount(account, at)
+		}
 	}
 }
 
@@ -341,10 +347,18 @@ func (r *Recorder) shadow(account string, at time.Time) *shadow {
 	return s
 }
 
-// record queues a line of an account, and returns the copy of the account. If
-// the current file is full, record first starts the next file. If the file
-// needs an account line, record queues one. r.mu must be held.
+// record queues a line of an account, and returns the copy of the account. r.mu
+// must be held.
 func (r *Recorder) record(account string, at time.Time, line []byte) *shadow {
+	s := r.recordAccount(account, at)
+	r.enqueue(s, at, line)
+	return s
+}
+
+// recordAccount queues an account line if the file needs one, and returns the
+// copy of the account. If the current file is full, recordAccount first starts
+// the next file. r.mu must be held.
+func (r *Recorder) recordAccount(account string, at time.Time) *shadow {
 	if r.fileFull && !r.closed {
 		r.fileFull = false
 		r.fileNumber++
@@ -358,7 +372,6 @@ func (r *Recorder) record(account string, at time.Time, line []byte) *shadow {
 			s.accountFile = r.fileNumber
 		}
 	}
-	r.enqueue(s, at, line)
 	return s
 }
 
