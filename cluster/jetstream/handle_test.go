@@ -561,7 +561,7 @@ func TestRepeatedRemoval(t *testing.T) {
 // TestMisspelledAccount checks that a node names the slip, although the event
 // never reaches an owner.
 func TestMisspelledAccount(t *testing.T) {
-	var out syncBuffer
+	var out double.Log
 	cfg := Config{Partitions: 1, Lease: time.Second}
 	cfg.Push.Logger = slog.New(slog.NewTextHandler(&out, nil))
 	n := only(t, cfg)

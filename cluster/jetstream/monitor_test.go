@@ -232,7 +232,7 @@ func TestBudgetOfEmptyLog(t *testing.T) {
 func TestEditedStreamIsReported(t *testing.T) {
 	t.Parallel()
 	conn := newNATS(t)
-	var out syncBuffer
+	var out double.Log
 	join(t, conn, "a", acceptAll, func(c *Config) {
 		c.Lease, c.Push.Logger = time.Second, slog.New(slog.NewTextHandler(&out, nil))
 	})

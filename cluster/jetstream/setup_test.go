@@ -50,7 +50,7 @@ func TestJoinDifferentSettings(t *testing.T) {
 	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "number of partitions cannot be changed")
 
-	var out syncBuffer
+	var out double.Log
 	require.NoError(t, joinErr(t, time.Minute, conn, "b", func(c *Config) {
 		c.Replicas = 3
 		c.Push.Logger = slog.New(slog.NewTextHandler(&out, nil))
@@ -177,7 +177,7 @@ func TestJoinWaitsForThirdServer(t *testing.T) {
 	}
 	srv := run(0)
 	run(1)
-	var out syncBuffer
+	var out double.Log
 	joined := make(chan error, 1)
 	go func() {
 		joined <- joinErr(t, 2*time.Minute, srv.Conn(), "a", func(c *Config) {
