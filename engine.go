@@ -71,6 +71,7 @@ type Engine struct {
 
 	reads      line.Line // for reads that events wait for
 	rereads    line.Line // for reads of registrations that are in memory
+	wakeReads  line.Line // see readForWake
 	writes     line.Line // for the rounds of the loop that writes
 	storeStats storeStats
 	// deferredCount is the number of events that wait for the Store.
@@ -180,6 +181,7 @@ func newEngine(cfg Config) *Engine {
 	for _, l := range []*line.Line{&e.reads, &e.rereads, &e.writes} {
 		*l = line.Line{Slots: storeSlots, MaxLate: maxHangingStoreCalls, Timers: &e.timers}
 	}
+	e.wakeReads = line.Line{Slots: wakeSlots, MaxLate: wakeSlots, Timers: &e.timers}
 	for i := range e.shards {
 		s := &e.shards[i]
 		s.lastNumber = uint64(i)
@@ -346,9 +348,7 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 	}
 	e.decide(en, ev, &f, d)
 	e.storeLogins(en, &d.Effects)
-	if e.wakeNeedsRead(en) && !en.storeQueue.pausesReads() {
-		e.startRead(en)
-	}
+	e.readForWake(en)
 	e.reschedule(en)
 	s.mu.Unlock()
 	if e.cfg.Observer != nil || e.logsDecisions || !d.Effects.isEmpty() {
@@ -669,6 +669,8 @@ type entry struct {
 	// restored is set when the account is restored from a snapshot. It is reset
 	// when the registrations have been read.
 	restored bool
+	// inWakeReads is set while the account waits in Engine.wakeReads.
+	inWakeReads bool
 	// writeSlot is set while the next round of writes waits in Engine.writes.
 	// In a burst, most accounts can wait, so they need no storeQueue for that.
 	writeSlot *line.Task

@@ -272,7 +272,7 @@ func (e *Engine) sizes() map[string]int {
 		"counted unwritten": int(e.unwrittenCount.Load()),
 		"operations":        int(e.ops.n.Load()),
 		"background":        e.writes.Waiting(),
-		"reads":             e.reads.Waiting() + e.rereads.Waiting(),
+		"reads":             e.reads.Waiting() + e.rereads.Waiting() + e.wakeReads.Waiting(),
 		"removals":          int(e.removalCount.Load()),
 	}
 	e.eachShard(func(s *shard) {

@@ -394,6 +394,27 @@ func (e *Engine) wakeNeedsRead(en *entry) bool {
 	return slices.ContainsFunc(en.sessions, (*session).extended)
 }
 
+// wakeSlots limits the reads of readForWake.
+const wakeSlots = storeSlots / 4
+
+// readForWake reads the registrations if a wake-up needs them. A server can
+// restore thousands of sessions at once. So these reads first wait in a line of
+// their own, where they delay neither events nor Close. The shard's mu must be
+// held.
+func (e *Engine) readForWake(en *entry) {
+	if en.inWakeReads || !e.wakeNeedsRead(en) {
+		return
+	}
+	en.inWakeReads = true
+	e.waitInLine(&e.wakeReads, en, false, func(slot *line.Task) {
+		defer slot.Done()
+		if e.wakeNeedsRead(en) && !en.storeQueue.pausesReads() && !e.closing.Load() {
+			e.awaitRead(e.rereadCtx, en, e.cfg.StoreTimeout)
+		}
+		en.inWakeReads = false
+	})
+}
+
 // readFailed schedules the next read, but only if events, wake-ups or restored
 // notifications cannot go on without it. The shard's mu must be held.
 func (e *Engine) readFailed(en *entry) {

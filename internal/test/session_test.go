@@ -485,6 +485,36 @@ func TestRestoreDoesNotWaitForStore(t *testing.T) {
 	})
 }
 
+// The reads for the wake-ups of restored sessions delay neither a message nor
+// Close.
+func TestWakeReadsDelayNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		connections := make(chan struct{}, 4)
+		store := double.NewStore(func(context.Context, string, string) error {
+			connections <- struct{}{}
+			time.Sleep(5 * time.Millisecond)
+			<-connections
+			return nil
+		})
+		keep(t, store, juliet, phone)
+		policy := Policy{MaxResume: 3 * time.Hour, WakeBefore: time.Hour}
+		e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: policy})
+		for _, account := range users(10_000) {
+			handle(t, e, SessionRestored{
+				Session: SessionID{Account: account, ID: "s1"},
+				Bound:   phone, IsBound: true, Hibernated: true, Extended: true,
+			})
+		}
+		handle(t, e, offline("m1"))
+		pass(3 * time.Second)
+		assert.Len(t, svc.Published(), 1)
+		began := time.Now()
+		require.NoError(t, closeWithin(t, e, time.Minute))
+		assert.Less(t, time.Since(began), time.Second)
+	})
+}
+
 // TestRestoredWithoutBound checks that a host need not store which registration
 // belongs to a session. If it restores the sessions in the order in which they
 // began, each of them is bound to the same registration as before.
