@@ -60,6 +60,7 @@ type Engine struct {
 
 	// Close sets the following fields in this order.
 	closing   atomic.Bool // Handle accepts no more events
+	storing   atomic.Bool // the next successful Keep ends the sending
 	closed    atomic.Bool // the Engine has stopped
 	closeDone line.Signal // Close has finished
 

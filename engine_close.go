@@ -115,10 +115,10 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 	e.waitForOps(storing, reserved/4)
 }
 
-// sendUntil is like sendPending, but begins no publish after the time last. Its
-// reply might come too late, and the next Engine would then repeat it. While the
-// last replies are on their way, sendUntil already uses the Keeper. But if the
-// Store fails, sendUntil goes on sending, because the rest would be lost.
+// sendUntil is like sendPending, but turns to the Keeper at the time last. The
+// reply to a later publish might come too late, and the next Engine would then
+// repeat it. The sending ends only when the Keeper has answered, because the
+// rest would be lost if the Store fails or hangs.
 func (e *Engine) sendUntil(ctx context.Context, last time.Time) {
 	beginning, stop := context.WithDeadline(ctx, last)
 	defer stop()
@@ -127,8 +127,9 @@ func (e *Engine) sendUntil(ctx context.Context, last time.Time) {
 		return
 	}
 	if !e.storeStats.isFailing() {
-		e.dispatcher.stopSending()
+		e.storing.Store(true)
 		e.storeSnapshots(ctx)
+		e.dispatcher.stopSending()
 	}
 	e.sendPending(ctx) // for the replies, and for events that wait for the Store
 }

@@ -132,6 +132,9 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 			snap.isDue = false
 			snap.exists = state != nil
 			snap.checksum = sum
+			if e.storing.Load() {
+				e.dispatcher.stopSending()
+			}
 		},
 	}
 }

@@ -732,12 +732,23 @@ func TestCloseStoresNotificationsFirst(t *testing.T) {
 
 // If the database has stopped before the server, Close can only send.
 func TestCloseSendsLongerWhileStoreFails(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		svc := double.Publisher{Reply: acceptAfter(500 * time.Millisecond)}
-		store := double.NewStore(double.Failing(on(), "Keep", "Update")).Full()
-		e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: Policy{ServiceInFlight: 2}})
-		raise(t, e, message("m1"), users(20)...)
-		_ = closeWithin(t, e, 8*time.Second)
-		assert.Equal(t, 20, len(svc.Take()))
-	})
+	for name, hook := range map[string]double.Hook{
+		"fails":           double.Failing(on(), "Keep", "Update"),
+		"hangs":           double.Hanging(nil, "Keep", "Update"),
+		"only Keep fails": double.Failing(on(), "Keep"),
+		"only Keep hangs": double.Hanging(nil, "Keep"),
+	} {
+		for _, mode := range []KeepMode{KeepLate, KeepNone} {
+			synctest.Test(t, func(t *testing.T) {
+				svc := double.Publisher{Reply: acceptAfter(500 * time.Millisecond)}
+				e := newEngine(t, Config{
+					Publisher: &svc, Store: double.NewStore(hook).Full(), Keep: mode,
+					Policy: Policy{ServiceInFlight: 2},
+				})
+				raise(t, e, message("m1"), users(22)...)
+				_ = closeWithin(t, e, 8*time.Second)
+				assert.Equal(t, 22, len(svc.Take()), "%s, %v", name, mode)
+			})
+		}
+	}
 }
