@@ -6,7 +6,7 @@ require (
 	github.com/chromedp/cdproto v0.162.1
 	github.com/chromedp/chromedp v0.24.8
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261228234747-33bd19e75af6
+	github.com/xmpp-push/push v0.0.0-20261229000525-8b7e1e4476c7
 )
 
 require (
