@@ -586,7 +586,7 @@ func restore(t *testing.T, a *Account) (*Account, error) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return RestoreAccount(testAccount, nil, data)
+	return RestoreAccount(testAccount, a.policy, data)
 }
 
 // TestSnapshotInvariants checks that RestoreAccount returns an error for
@@ -740,6 +740,7 @@ func TestSnapshotFields(t *testing.T) {
 	}
 	// Earlier versions also stored the text of silent wake-ups.
 	a := pendingAccount()
+	a.policy = &Policy{IncludeSender: true, IncludeBody: true}
 	a.regs[0].pace.flight[0].text = &text{
 		at: 50, hash: 16, sender: "romeo@example.net", body: "sealed",
 	}

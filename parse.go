@@ -2,6 +2,7 @@ package push
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/xml"
 	"fmt"
 	"reflect"
@@ -180,6 +181,12 @@ func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
 	f := featuresOf(m, Kind(kind))
 	content := f.Content()
 	body, hidden := m.Text()
+	// Such a body only says that the message is encrypted, and the content does
+	// not show that.
+	if m.Encrypted && (content == ContentCorrection || content == ContentReaction) {
+		hidden = cmp.Or(hidden, body)
+		body = ""
+	}
 	st := Stanza{
 		ID:        id,
 		From:      from,

@@ -354,6 +354,15 @@ func (c *codec) string(values ...*string) {
 	}
 }
 
+// stringIf codes v if wanted is set. Otherwise it writes an empty string, or
+// skips a string.
+func (c *codec) stringIf(wanted bool, v *string) {
+	if !wanted {
+		v = new(string)
+	}
+	c.string(v)
+}
+
 func (c *codec) key(k *Key) { c.string(&k.Service, &k.Node) }
 
 // instant codes times. The zero instant takes one byte.

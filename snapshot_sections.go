@@ -258,9 +258,7 @@ func codeBatch(c *codec, a *Account, b *batch) {
 		if c.reading {
 			b.text = new(text)
 		}
-		c.instant(&b.text.at)
-		c.fixed(&b.text.hash)
-		c.string(&b.text.sender, &b.text.body)
+		codeText(c, b.text, a.policy)
 	}
 	codeStanzas(c, &b.stanzas)
 	if !c.reading {
@@ -278,6 +276,15 @@ func codeBatch(c *codec, a *Account, b *batch) {
 	if hasText && b.latest[ClassImportant] == 0 && b.latest[ClassUrgent] == 0 {
 		b.text.body = ""
 	}
+}
+
+// codeText codes the text of a batch. The snapshot may have been written with
+// another policy, so codeText drops the parts that this policy excludes.
+func codeText(c *codec, t *text, policy *Policy) {
+	c.instant(&t.at)
+	c.fixed(&t.hash)
+	c.stringIf(policy.IncludeSender, &t.sender)
+	c.stringIf(policy.IncludeBody, &t.body)
 }
 
 // codeStanzas codes the stanzas of a batch. The first byte of a stanza contains

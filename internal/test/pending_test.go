@@ -1,7 +1,12 @@
 package test
 
 import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -224,4 +229,96 @@ func TestCarriedForTigase(t *testing.T) {
 	n := a.begin()
 	require.Len(t, n.Carried, 1)
 	assert.Equal(t, "Juliet", n.Carried[0].Stanza.Body)
+}
+
+const (
+	replaceXML = `<replace xmlns="urn:xmpp:message-correct:0" id="m1"/>`
+	omemoXML   = `<encrypted xmlns="eu.siacs.conversations.axolotl">` +
+		`<header sid="1"/><payload>AAAA</payload></encrypted>`
+)
+
+// TestCorrectionInFlight checks that a retry has the corrected text, if the
+// correction arrived during the publish that failed.
+func TestCorrectionInFlight(t *testing.T) {
+	browser := newToldWithContent(t).Registrations()
+	a := newTold(t, &Policy{IncludeBody: true}, browser...)
+	a.message(func(st *Stanza) {
+		st.MessageID = "m1"
+		st.Body = "won"
+	})
+	first := a.begin()
+	correction := stanzaWithXML(t, "m2", `<body>one</body>`+replaceXML)
+	a.raiseLater(Offline{Account: juliet, Stanza: correction})
+	assert.Equal(t, "won", first.Carried[0].Stanza.Body, "the Publisher still reads it")
+	a.now = a.end(Reply{Missing: true}).RetryAt
+	retry := a.begin()
+	assert.Equal(t, "one", retry.Body)
+	assert.Equal(t, "one", retry.Carried[0].Stanza.Body)
+}
+
+// TestNoFallbackText checks that a notification does not show a body that only
+// says that its message is encrypted.
+func TestNoFallbackText(t *testing.T) {
+	const fallback = `<body>Your client lacks OMEMO</body>`
+	const reaction = `<reactions xmlns="urn:xmpp:reactions:0" id="m0">` +
+		`<reaction>+</reaction></reactions>`
+	for name, contents := range map[string][]string{
+		"correction of an encrypted text": {fallback + omemoXML, fallback + omemoXML + replaceXML},
+		"correction of a clear text":      {`<body>hi</body>`, fallback + omemoXML + replaceXML},
+		"a host's parser keeps the body":  {fallback + omemoXML, fallback + replaceXML},
+		"reaction":                        {fallback + omemoXML + reaction},
+	} {
+		t.Run(name, func(t *testing.T) {
+			a := newTold(t, &Policy{IncludeBody: true, AlertReactions: true}, registered("phone")...)
+			for i, content := range contents {
+				st := stanzaWithXML(t, fmt.Sprint("m", i+1), content)
+				a.raiseLater(Offline{Account: juliet, Stanza: st})
+			}
+			assert.Equal(t, "New Message!", a.begin().Body)
+		})
+	}
+}
+
+// TestStoredTextAfterNewSettings checks that an Engine removes a sender or a
+// text that an earlier one has stored, if its own settings exclude it.
+func TestStoredTextAfterNewSettings(t *testing.T) {
+	for _, policy := range []Policy{{}, {IncludeSender: true}, {IncludeBody: true}} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := Config{
+				Store: NewMemoryStore(), Publisher: unreachable,
+				Policy: Policy{IncludeSender: true, IncludeBody: true},
+			}
+			e := newEngine(t, cfg)
+			raise(t, e, message("m1"), juliet)
+			require.NoError(t, closeWithin(t, e, 10*time.Second))
+
+			cfg.Policy = policy
+			e = newEngine(t, cfg)
+			pass(3 * time.Second)
+			state := keptStates(t, cfg.Store.(Keeper))
+			assert.Equal(t, policy.IncludeSender, strings.Contains(state, "romeo"))
+			assert.Equal(t, policy.IncludeBody, strings.Contains(state, "wherefore"))
+			require.NoError(t, closeWithin(t, e, 10*time.Second))
+
+			var sent atomic.Int32
+			cfg.Publisher = PublisherFunc(func(context.Context, *Notification) error {
+				sent.Add(1)
+				return nil
+			})
+			e = newEngine(t, cfg)
+			pass(3 * time.Second)
+			assert.EqualValues(t, 1, sent.Load())
+			closeAtOnce(t, e)
+		})
+	}
+}
+
+// keptStates returns all snapshots in the Keeper.
+func keptStates(t *testing.T, k Keeper) string {
+	var states []byte
+	for kept, err := range k.Kept(t.Context()) {
+		require.NoError(t, err)
+		states = append(states, kept.State...)
+	}
+	return string(states)
 }
