@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/seen"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -419,33 +420,73 @@ type carriedStanza struct {
 	hash uint64  // hash of the stanza's ID, or zero
 }
 
-// origin identifies the stanzas of one sender and class.
-type origin struct {
-	sender string
-	class  Class
-}
-
-func (c carriedStanza) origin() origin { return origin{c.Stanza.sender(), c.Stanza.Class} }
-
 // trimCarried removes stanzas from list, so that at most maxCarried are left.
-func trimCarried[T interface{ origin() origin }](list []T) []T {
+func trimCarried(list []carriedStanza) []carriedStanza {
 	for len(list) > maxCarried {
-		i := leastNeeded(list)
+		all := make([]*carriedStanza, 0, 2*maxCarried)
+		for i := range list {
+			all = append(all, &list[i])
+		}
+		i := leastNeeded(all)
 		list = slices.Delete(list, i, i+1)
 	}
 	return list
 }
 
-// leastNeeded returns the index of the oldest stanza whose origin has a later
-// one, so that no sender displaces another. Otherwise it chooses the oldest
-// stanza but spares calls, which only ring if the notification includes them.
-func leastNeeded[T interface{ origin() origin }](list []T) int {
+// leastNeeded returns the index of the oldest stanza with the lowest worth.
+func leastNeeded(list []*carriedStanza) (index int) {
+	lowest := worthCall
 	for i, c := range list {
-		if slices.ContainsFunc(list[i+1:], func(o T) bool { return o.origin() == c.origin() }) {
-			return i
+		if w := worthOf(&c.Stanza, list[i+1:]); w < lowest {
+			lowest = w
+			index = i
 		}
 	}
-	return max(slices.IndexFunc(list, func(c T) bool { return c.origin().class < ClassUrgent }), 0)
+	return index
+}
+
+// worth is the order in which stanzas leave a full notification. One sender
+// must not displace all others, and a room must not displace a direct chat.
+type worth uint8
+
+const (
+	worthTransient     worth = iota // a chat state or the like
+	worthOlderOccupant              // its occupant has written again
+	worthOlderInRoom                // another occupant has written since
+	worthOlderInChat                // its sender has written again
+	worthLastInRoom
+	worthLastInChat
+	worthCall // a call only rings if the notification includes it
+)
+
+// worthOf returns the worth of st, given the stanzas that follow it.
+func worthOf(st *Stanza, later []*carriedStanza) worth {
+	var senderFollows, roomFollows bool
+	for _, c := range later {
+		o := &c.Stanza
+		if o.Class != st.Class || addr.Bare(o.From) != addr.Bare(st.From) {
+			continue
+		}
+		senderFollows = senderFollows || o.sender() == st.sender()
+		roomFollows = roomFollows || o.Type == st.Type
+	}
+	isPublic := st.Type == MessageGroupchat
+	inRoom := (isPublic || st.isPrivate()) && st.Content != ContentCallEnd
+	switch {
+	case st.isTransient():
+		return worthTransient
+	case st.Class == ClassUrgent && !senderFollows:
+		return worthCall
+	case inRoom && senderFollows:
+		return worthOlderOccupant
+	case inRoom && roomFollows:
+		return worthOlderInRoom
+	case senderFollows:
+		return worthOlderInChat
+	case isPublic:
+		return worthLastInRoom
+	}
+	return worthLastInChat
 }
 
 // addContent adds the content of a stanza to b.carried, if the client has
@@ -465,10 +506,10 @@ func (b *batch) addContent(s *situation, st *Stanza, t *terms, hash uint64, now 
 	case w.Encryption == nil, t.class < ClassImportant && !s.endsCall:
 		return
 	default:
-		// Tigase's payload shows one stanza. The newest one of each origin is
-		// kept, because those of other origins may be withdrawn.
+		// Tigase's payload shows one stanza. The newest one of each sender and
+		// class is kept, because the others may be withdrawn.
 		b.carried = slices.DeleteFunc(b.carried, func(o carriedStanza) bool {
-			return o.origin() == origin{st.sender(), t.class}
+			return o.Stanza.sender() == st.sender() && o.Stanza.Class == t.class
 		})
 	}
 	c.Stanza = st.content(t.class)
@@ -521,8 +562,12 @@ func (p *pacer) numberParts() []Carried {
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *carriedStanza) int { return cmp.Compare(a.at, b.at) })
+	for len(all) > maxCarried {
+		i := leastNeeded(all)
+		all = slices.Delete(all, i, i+1)
+	}
 	var parts []Carried
-	for i, c := range trimCarried(all) {
+	for i, c := range all {
 		c.part = uint8(i + 1)
 		parts = append(parts, c.Carried)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unicode"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -321,4 +322,48 @@ func keptStates(t *testing.T, k Keeper) string {
 		states = append(states, kept.State...)
 	}
 	return string(states)
+}
+
+// TestCarriedFromRoom checks which stanzas a notification leaves out if there
+// are too many. A lower-case letter is a contact's text, a digit is an
+// occupant's text in the room, and a dot is a contact's chat state. An
+// upper-case letter is an occupant's private message.
+func TestCarriedFromRoom(t *testing.T) {
+	for sent, want := range map[string]string{
+		"a12345678":  "a2345678",
+		"aaa1234567": "aaa34567",
+		"aaaaaa1111": "aaaaaa11",
+		"aaaABCDEFG": "aaaCDEFG",
+		"A12345678":  "A2345678",
+		"abcdefgh1":  "abcdefgh",
+		"1aaaaaaaa":  "1aaaaaaa",
+		"122222222":  "12222222",
+		"112......":  "112.....",
+	} {
+		a := newToldWithContent(t)
+		for _, who := range sent {
+			a.message(func(st *Stanza) {
+				st.MessageID = string(who)
+				st.From = "verona@rooms.example.net/" + string(who)
+				switch {
+				case unicode.IsDigit(who):
+					st.Type = MessageGroupchat
+				case unicode.IsUpper(who):
+					st.Details = &Details{Private: true}
+				case who == '.':
+					st.From = nurse
+					st.Class = ClassPlain
+					st.Content = ContentNone
+				default:
+					st.From = string(who) + "@example.net"
+				}
+			})
+			a.now = a.now.Add(time.Minute) // otherwise an equal ID marks a copy
+		}
+		var got string
+		for _, c := range a.begin().Carried {
+			got += c.Stanza.MessageID
+		}
+		assert.Equal(t, want, got, sent)
+	}
 }
