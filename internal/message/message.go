@@ -211,6 +211,9 @@ func (c *Call) addMedia(name string) {
 const (
 	// maxBody limits the stored text of a message. Push payloads are smaller.
 	maxBody = words.MaxText
+	// maxQuotingBody limits a body until the quotation of a reply is removed.
+	// The element that marks the quotation can follow the body.
+	maxQuotingBody = 32 << 10
 	// maxMentions limits the mentions that are stored.
 	maxMentions = 32
 	// maxID limits the length of stored identifiers and addresses. Longer ones
@@ -362,10 +365,11 @@ func (m *Message) finishInvite() {
 // Text returns the text that a notification may show. For a spoiler, that is
 // its hint, and the body is hidden (XEP-0382 §4).
 func (m *Message) Text() (shown, hidden string) {
+	body := shortened(m.unquotedBody(), maxBody)
 	if m.spoiler {
-		return m.hint, m.unquotedBody()
+		return m.hint, body
 	}
-	return m.unquotedBody(), ""
+	return body, ""
 }
 
 // isQuoted reports whether the code point n of the body is part of a quotation.

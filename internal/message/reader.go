@@ -352,7 +352,8 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 	switch space := r.Space; r.Local {
 	case "body":
 		if m.isOwnNS(space) && !m.Body { // further bodies are in other languages
-			m.body, m.Body = readText(r)
+			m.body = readText(r, maxQuotingBody)
+			m.Body = m.body != ""
 		}
 	case "subject":
 		m.Subject = m.Subject || m.isOwnNS(space)
@@ -459,7 +460,7 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 	case "spoiler": // XEP-0382; further ones are in other languages
 		if space == "urn:xmpp:spoiler:0" && !m.spoiler {
 			m.spoiler = true
-			m.hint, _ = readText(r)
+			m.hint = readText(r, maxBody)
 		}
 	}
 }
@@ -508,14 +509,19 @@ func hasChild(r *stanzaxml.Reader, space, local string) bool {
 	return false
 }
 
-// readText returns at most maxBody bytes of the text of the current element,
-// and whether there is a text.
-func readText(r *stanzaxml.Reader) (text string, ok bool) {
-	text, _ = r.Text(maxBody)
-	if len(text) <= maxBody {
-		return text, text != ""
+// readText returns at most limit bytes of the text of the current element.
+func readText(r *stanzaxml.Reader, limit int) string {
+	text, _ := r.Text(limit)
+	return shortened(text, limit)
+}
+
+// shortened returns at most limit bytes of text. The result does not keep the
+// rest in memory.
+func shortened(text string, limit int) string {
+	if len(text) <= limit {
+		return text
 	}
-	return strings.Clone(words.Prefix(text, maxBody)), true
+	return strings.Clone(words.Prefix(text, limit))
 }
 
 // isOMEMO reports whether ns is the namespace of a version of XEP-0384.
@@ -559,7 +565,7 @@ func (m *Message) readX(r *stanzaxml.Reader) {
 		if r.SharedAttr("type") == "form" {
 			m.hasForm = true
 			for range r.Named(nsForm, "title") {
-				m.formTitle, _ = readText(r)
+				m.formTitle = readText(r, maxBody)
 			}
 		}
 	case nsRoomUser:

@@ -682,6 +682,19 @@ func TestEncryptedPayloadOfSpoiler(t *testing.T) {
 	assert.Equal(t, "The end", payload["message"])
 }
 
+// TestEncryptedPayloadOfReply checks that the payload has the answer, even if
+// the quotation before it is longer than any payload (XEP-0461 §3.1).
+func TestEncryptedPayloadOfReply(t *testing.T) {
+	n := sealing(stanzaOf(t,
+		`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">`+
+			`<body>`+strings.Repeat("&gt; é\n", 1000)+`I agree.</body>`+
+			`<reply xmlns="urn:xmpp:reply:0" id="m1"/>`+
+			`<fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:reply:0">`+
+			`<body start="0" end="4000"/></fallback></message>`))
+	payload, _ := unsealed(t, n.AppendStanza(nil, "example.com", "1"))
+	assert.Equal(t, "I agree.", payload["message"])
+}
+
 // TestPendingSubscriptions checks that both encodings contain the number of
 // subscription requests, if the host counts them.
 func TestPendingSubscriptions(t *testing.T) {
