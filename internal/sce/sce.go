@@ -151,8 +151,8 @@ func (s *Stanza) removeOthers(keep func(*stanzaxml.Element) bool) {
 //   - all other elements.
 //
 // Envelope never removes the elements that identify the stanza and its chat. If
-// there is room, it adds padding of a random length, so that the size of the
-// envelope does not reveal the size of the message.
+// there is room, it adds padding. The size of the envelope then says nothing
+// about a short message, and only roughly how long a longer one is.
 func (s *Stanza) Envelope(limit int) ([]byte, error) {
 	limit = min(limit, stanzaxml.MaxBytes) // longer XML is incomplete
 	text, sealed := s.firstBody()
@@ -190,26 +190,31 @@ const (
 const (
 	// envelopeBytes is the size of an envelope without stanza and padding.
 	envelopeBytes = len(envelopeStart + contentEnd + envelopeEnd)
-	// maxPadding limits the length of the padding (XEP-0420 §4).
-	maxPadding = 200
+	// An envelope is first padded to minEnvelope bytes, and then by up to
+	// maxPadding more (XEP-0420 0.5.0 §4). The XEP names no minimum. With this
+	// one, a short message fits the smallest size that package webpush sends.
+	minEnvelope = 1024 - maxPadding
+	maxPadding  = 200
 )
 
 // addEnvelope returns the XML of a stanza in an envelope, with padding.
 func addEnvelope(stanza []byte, limit int) []byte {
-	padding := newPadding(limit - envelopeBytes - len(stanza))
+	padding := newPadding(envelopeBytes+len(stanza), limit)
 	return []byte(envelopeStart + string(stanza) + contentEnd + padding + envelopeEnd)
 }
 
-// newPadding returns an element of a random length, and of at most room bytes.
-// It returns "" if there is no room.
-func newPadding(room int) string {
-	room = min(maxPadding, room-len(`<rpad></rpad>`))
-	if room <= 0 {
+// newPadding returns the element that pads an envelope of the given size to at
+// most limit bytes. It returns "" if there is no room.
+func newPadding(size, limit int) string {
+	size += len(`<rpad></rpad>`)
+	if size >= limit {
 		return ""
 	}
-	var noise [1 + maxPadding*3/4 + 1]byte
-	_, _ = rand.Read(noise[:]) // never fails
-	length := int(noise[0]) * room / 255
+	least := max(min(minEnvelope, limit)-size, 0)
+	most := min(least+maxPadding, limit-size)
+	noise := make([]byte, 1+most)
+	_, _ = rand.Read(noise) // never fails
+	length := least + int(noise[0])*(most-least)/255
 	text := base64.RawStdEncoding.EncodeToString(noise[1:])
 	return `<rpad>` + text[:length] + `</rpad>`
 }

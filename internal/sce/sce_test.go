@@ -148,10 +148,21 @@ func TestIdentifyReplacesForgedID(t *testing.T) {
 	assert.Equal(t, "a1", m.StanzaID[1].ID)
 }
 
+// TestPaddingHidesLength checks that a short and a longer text give envelopes
+// of the same sizes.
+func TestPaddingHidesLength(t *testing.T) {
+	for _, text := range []string{"no", strings.Repeat("x", 600)} {
+		b, err := parsed(t, `<message><body>`+text+`</body></message>`).Envelope(2847)
+		require.NoError(t, err)
+		assert.InDelta(t, 924, len(b), 100)
+	}
+}
+
 func TestPaddingVaries(t *testing.T) {
 	lengths := map[int]bool{}
 	for range 64 {
-		b, err := parsed(t, `<message/>`).Envelope(2847)
+		b, err := parsed(t, `<message><body>`+strings.Repeat("x", 900)+`</body></message>`).
+			Envelope(2847)
 		require.NoError(t, err)
 		require.NotNil(t, open(t, b).Pad)
 		require.LessOrEqual(t, len(*open(t, b).Pad), maxPadding)
