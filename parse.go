@@ -164,15 +164,16 @@ func readStanza(id, account string, r *stanzaxml.Reader) (Stanza, error) {
 	if err != nil {
 		return Stanza{}, err
 	}
+	// The errors of addr quote the address, which must stay out of logs.
 	from, err := addr.Routed(m.From)
 	if err != nil {
-		return Stanza{}, fmt.Errorf("%w: from: %w", ErrStanza, err)
+		return Stanza{}, fmt.Errorf("%w: from: the address is not a JID", ErrStanza)
 	}
 	to := account
 	if m.To != account {
 		to, err = addr.Routed(m.To)
 		if err != nil {
-			return Stanza{}, fmt.Errorf("%w: to: %w", ErrStanza, err)
+			return Stanza{}, fmt.Errorf("%w: to: the address is not a JID", ErrStanza)
 		}
 	}
 	if account != "" {

@@ -11,6 +11,7 @@ import (
 
 	"mellium.im/xmpp/stanza"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/enable"
 	"github.com/xmpp-push/push/internal/enum"
 	"github.com/xmpp-push/push/internal/message"
@@ -35,8 +36,9 @@ type Reply struct {
 	// (Notification.NotBefore). The notification was not sent.
 	NotBefore time.Time
 	// Detail is the text of an error reply. If there was no reply, it is the
-	// text of the Publisher's error. Both are shortened, and contain no secrets
-	// or messages of the notification. Detail is for logs and Observers only.
+	// text of the Publisher's error. Both are shortened, and quotations of the
+	// notification's secrets and messages are removed. Detail is for logs and
+	// Observers only.
 	Detail string
 	// Failure says why the reply is missing. It is zero unless Missing is set
 	// and the Publisher has named the cause.
@@ -299,7 +301,7 @@ func (n *Notification) ReplyOf(err error) Reply {
 		reply.Failure, _ = errors.AsType[Failure](err)
 		reply.Detail = n.diagnosis(err)
 	} else if e.Text != "" {
-		reply.Detail = words.Redact(e.Text, maxDetail, n.secrets(), n.message())
+		reply.Detail = words.Redact(e.Text, maxDetail, n.secrets(), n.messages(e.Text))
 	}
 	if partial, _ := errors.AsType[*PartialError](err); partial != nil {
 		for _, c := range partial.Accepted {
@@ -344,12 +346,9 @@ func errorReplyIn(err error) *ReplyError {
 // quotes something private.
 func (n *Notification) diagnosis(err error) string {
 	text := err.Error()
-	isQuoted := func(private string) bool {
-		start := private[:min(len(private), 16)]
-		return len(start) >= 4 && strings.Contains(text, start)
-	}
+	isQuoted := func(private string) bool { return words.Quotes(text, private) }
 	secrets := n.secrets()
-	shown := n.message()
+	shown := n.messages(text)
 	quotesXML := strings.Contains(text, "</")
 	if quotesXML || slices.ContainsFunc(slices.Concat(secrets, shown), isQuoted) {
 		return words.Redact(text, maxDiagnosis, secrets, shown)
@@ -369,9 +368,20 @@ func (n *Notification) secrets() []string {
 	return secrets
 }
 
-// message returns the sender and the text of the message that n shows.
-func (n *Notification) message() []string {
-	return []string{n.Sender, strings.TrimPrefix(n.Body, n.standIn)}
+// messages returns the senders and texts of n that must be removed from the
+// text of an error. A push service cannot read the carried stanzas, so they
+// count only if the error quotes them.
+func (n *Notification) messages(text string) []string {
+	isQuoted := func(private string) bool { return words.Quotes(text, private) }
+	all := []string{n.Sender, strings.TrimPrefix(n.Body, n.standIn)}
+	for i := range n.Carried {
+		st := &n.Carried[i].Stanza
+		parts := []string{st.From, addr.Bare(st.From), st.Body, st.XML}
+		if slices.ContainsFunc(parts, isQuoted) {
+			all = append(all, parts...)
+		}
+	}
+	return all
 }
 
 // isNoError reports whether err is nil, or consists only of nil pointers to

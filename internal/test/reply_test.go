@@ -3,11 +3,14 @@ package test
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"net/url"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -39,6 +42,30 @@ func TestReplyOfShortQuotation(t *testing.T) {
 	assert.Equal(t, "cannot send […]", n.ReplyOf(errors.New("cannot send kiss")).Detail)
 	n.Body = "no"
 	assert.Equal(t, "no route", n.ReplyOf(errors.New("no route")).Detail)
+}
+
+// TestReplyOfEscapedQuotation checks that a text is removed from an error that
+// quotes it with escapes, also if only the app was meant to read it.
+func TestReplyOfEscapedQuotation(t *testing.T) {
+	const text = "Hi <3\nthe connection is the balcony"
+	inJSON, err := json.Marshal(text)
+	require.NoError(t, err)
+	var inXML strings.Builder
+	require.NoError(t, xml.EscapeText(&inXML, []byte(text)))
+	inClear := &Notification{Body: text}
+	sealed := &Notification{Carried: []Carried{{Stanza: Stanza{Body: text}}}}
+	for _, n := range []*Notification{inClear, sealed} {
+		for _, form := range []string{
+			text, strconv.Quote(text), string(inJSON), inXML.String(), url.QueryEscape(text),
+		} {
+			assert.NotContains(t, n.ReplyOf(errors.New(form)).Detail, "balcony")
+			assert.NotContains(t, n.ReplyOf(&ReplyError{Text: form}).Detail, "balcony")
+		}
+	}
+	// An error that only shares a word with the text stays readable.
+	const refused = "connection refused"
+	assert.Equal(t, refused, inClear.ReplyOf(errors.New(refused)).Detail)
+	assert.Equal(t, refused, sealed.ReplyOf(&ReplyError{Text: refused}).Detail)
 }
 
 // errorWithCauses wraps any list of errors.

@@ -1,8 +1,12 @@
 package words
 
 import (
+	"encoding/json"
+	"encoding/xml"
+	"net/url"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -41,6 +45,27 @@ func Redact(text string, limit int, secrets, messages []string) string {
 		}
 	}
 	return Cut(r.result(), limit)
+}
+
+// Quotes reports whether text contains the beginning of private, as it is or
+// with the escapes of Go, JSON, XML or URLs. A very short string never counts.
+func Quotes(text, private string) bool {
+	start := Prefix(private, 16)
+	if len(start) < messageRun {
+		return false
+	}
+	inGo := strconv.Quote(start)
+	inJSON, _ := json.Marshal(start) // never fails for a string
+	var inXML strings.Builder
+	_ = xml.EscapeText(&inXML, []byte(start)) // a Builder never fails
+	forms := []string{
+		start,
+		inGo[1 : len(inGo)-1],
+		string(inJSON[1 : len(inJSON)-1]),
+		inXML.String(),
+		url.QueryEscape(start),
+	}
+	return slices.ContainsFunc(forms, func(f string) bool { return strings.Contains(text, f) })
 }
 
 // redaction is a text in which some bytes are marked as hidden.
