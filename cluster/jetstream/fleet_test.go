@@ -55,6 +55,7 @@ func rounds(full int) int {
 type childConfig struct {
 	Name, Dir, Cluster string
 	Routes             []string
+	Listen             string // address for clients of NATS, or empty
 	Parent             string // URL of the push service
 	Alone, Sync        bool
 	Lease              time.Duration
@@ -80,7 +81,7 @@ func child(text string) {
 	log := slog.New(slog.NewJSONHandler(os.Stderr, opts))
 	srv, err := embedded.Start(embedded.Config{
 		Dir: cfg.Dir, Node: cfg.Name, Cluster: cfg.Cluster, Routes: cfg.Routes, Secret: "s3cret",
-		Sync: cfg.Sync, Logger: log,
+		Listen: cfg.Listen, Sync: cfg.Sync, Logger: log,
 	})
 	check(err)
 	publish := push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {

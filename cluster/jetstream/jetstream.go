@@ -167,6 +167,7 @@ func joinAt(ctx context.Context, cfg Config, clock func() time.Time) (*Node, err
 		return nil, err
 	}
 	n.keepReconnecting()
+	n.watchServer()
 	n.enableRepublish()
 	return n, nil
 }

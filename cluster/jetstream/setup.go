@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -59,37 +58,6 @@ func (n *Node) setUp(ctx context.Context) error {
 		return err
 	}
 	return n.readVersion(ctx)
-}
-
-// checkConnection warns of options of Config.Conn that cause trouble later.
-func (n *Node) checkConnection() {
-	o := &n.conn.Opts
-	if !o.AllowReconnect || o.MaxReconnect >= 0 {
-		n.log.say(slog.LevelWarn, "Config.Conn does not reconnect after a longer outage of NATS; "+
-			"connect with nats.MaxReconnects(-1)")
-	}
-	if o.NoEcho {
-		n.log.say(slog.LevelWarn, "Config.Conn has the option NoEcho, "+
-			"so Inspect fails for the accounts that this node owns")
-	}
-}
-
-// connOptions guards the change in keepReconnecting, because nodes can share a
-// connection.
-var connOptions sync.Mutex
-
-// keepReconnecting makes a connection that reconnects without a limit also do
-// so if NATS refuses its password twice, as during a change of passwords.
-// Otherwise the connection would close for ever (nats.Conn.processAuthError).
-//
-// The connection reads the option only after a refused login. So it is safe to
-// change while the connection works.
-func (n *Node) keepReconnecting() {
-	connOptions.Lock()
-	defer connOptions.Unlock()
-	if o := &n.conn.Opts; o.MaxReconnect < 0 && !o.IgnoreAuthErrorAbort {
-		o.IgnoreAuthErrorAbort = true
-	}
 }
 
 // checkServer returns an error if NATS lacks something that nodes need. Without

@@ -211,7 +211,8 @@ func TestJoinUnsuitableServer(t *testing.T) {
 
 // TestJoinBeforeServerStarts joins before NATS is running. A server that lacks
 // something must be refused then too. The log must contain warnings about the
-// options of the connection: it gives up after a while, and has no echo.
+// options of the connection: it gives up after a while, has no echo, and can
+// block for a minute.
 func TestJoinBeforeServerStarts(t *testing.T) {
 	skipShort(t)
 	t.Parallel()
@@ -234,6 +235,7 @@ func TestJoinBeforeServerStarts(t *testing.T) {
 	require.ErrorContains(t, err, "change max_payload")
 	assert.Contains(t, said.String(), "nats.MaxReconnects(-1)")
 	assert.Contains(t, said.String(), "NoEcho")
+	assert.Contains(t, said.String(), "nats.FlusherTimeout")
 }
 
 // earlier makes a server claim to be of an earlier version. The server tells

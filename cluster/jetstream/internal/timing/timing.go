@@ -41,9 +41,8 @@ const (
 	// Answer is the first timeout for an answer from JetStream. An answer takes
 	// milliseconds. But if the leader has died, the answer never arrives.
 	Answer = time.Second
-	// Election is the time in which NATS servers elect a leader. In the same
-	// time, a leader notices that it has lost its majority (minElectionTimeout,
-	// maxElectionTimeout and lostQuorumInterval in server/raft.go).
+	// Election is the time in which NATS servers elect a leader
+	// (minElectionTimeout and maxElectionTimeout in server/raft.go).
 	Election = 10 * time.Second
 	// Acknowledgement is the longest time that hosts wait for a client to
 	// acknowledge stanzas. After that time, they report the delay or close the
@@ -113,7 +112,10 @@ const (
 	// the log than it has already seen. Such an answer can come from a former
 	// leader that does not know that it was replaced. For the same time, a node
 	// that was cut off does not rely on the registrations that it reads.
-	StaleLeader = Election * 3 / 2
+	//
+	// A leader checks every 10 s whether it has been without a majority for
+	// 10 s (lostQuorumCheck and lostQuorumInterval in server/raft.go).
+	StaleLeader = 2 * Election
 	// Decision is the time for which Handle waits for the Decision of an owner.
 	// It is longer than a takeover, so after that time the answer must be lost.
 	Decision = 6 * Election
@@ -189,6 +191,9 @@ const (
 
 // Faults of NATS.
 const (
+	// ServerSilent is the time after which a node leaves a NATS server that
+	// sends nothing and answers no ping.
+	ServerSilent = 5 * Answer
 	// CopyLate is the time after which Node.Status lists a server with an
 	// outdated copy of the log.
 	CopyLate = Election

@@ -1,0 +1,98 @@
+package jetstream
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+)
+
+// This file keeps Config.Conn connected to a NATS server that works.
+
+// checkConnection warns of options of Config.Conn that cause trouble later.
+func (n *Node) checkConnection() {
+	o := &n.conn.Opts
+	if !o.AllowReconnect || o.MaxReconnect >= 0 {
+		n.log.say(slog.LevelWarn, "Config.Conn does not reconnect after a longer outage of NATS; "+
+			"connect with nats.MaxReconnects(-1)")
+	}
+	// A write to a full socket holds the lock that ForceReconnect needs. Only
+	// FlusherTimeout ends the write, and nats.go reads that option when it
+	// connects (nats.Conn.newWriter).
+	blocksLong := o.FlusherTimeout <= 0 || o.FlusherTimeout > 2*timing.ServerSilent
+	if blocksLong && o.InProcessServer == nil {
+		n.log.say(slog.LevelWarn, "under load, Config.Conn is slow to leave a NATS server "+
+			"that hangs; connect with nats.FlusherTimeout(5*time.Second)")
+	}
+	if o.NoEcho {
+		n.log.say(slog.LevelWarn, "Config.Conn has the option NoEcho, "+
+			"so Inspect fails for the accounts that this node owns")
+	}
+}
+
+// connOptions guards the change in keepReconnecting, because nodes can share a
+// connection.
+var connOptions sync.Mutex
+
+// keepReconnecting makes a connection that reconnects without a limit also do
+// so if NATS refuses its password twice, as during a change of passwords.
+// Otherwise the connection would close for ever (nats.Conn.processAuthError).
+//
+// The connection reads the option only after a refused login. So it is safe to
+// change while the connection works.
+func (n *Node) keepReconnecting() {
+	connOptions.Lock()
+	defer connOptions.Unlock()
+	if o := &n.conn.Opts; o.MaxReconnect < 0 && !o.IgnoreAuthErrorAbort {
+		o.IgnoreAuthErrorAbort = true
+	}
+}
+
+// watchServer makes the connection leave a NATS server that hangs. By default,
+// nats.go notices that only after four to six minutes
+// (nats.Conn.processPingTimer).
+//
+// The connection belongs to the host. So watchServer leaves it alone if failed
+// attempts could close it for ever, or if there can be no other server.
+func (n *Node) watchServer() {
+	o := &n.conn.Opts
+	if !o.AllowReconnect || o.MaxReconnect >= 0 || o.InProcessServer != nil {
+		return
+	}
+	n.every(timing.Answer, func() {
+		if n.isServerSilent() {
+			_ = n.conn.ForceReconnect() // fails only if the host has closed it
+			n.log.say(slog.LevelWarn, "the NATS server does not answer; reconnecting")
+		}
+	})
+}
+
+// isServerSilent reports whether the connected server sends nothing for
+// timing.ServerSilent, although it is pinged. A server answers pings without
+// JetStream, and so also during an election.
+//
+// There are several short pings, so that a pause of this process counts only
+// for one of them.
+func (n *Node) isServerSilent() bool {
+	before := n.conn.Stats()
+	for range timing.ServerSilent / timing.Answer {
+		if n.conn.Status() != nats.CONNECTED || !n.pingTimesOut() {
+			return false
+		}
+	}
+	// On a busy connection, the answers can wait behind messages.
+	after := n.conn.Stats()
+	return after.InMsgs == before.InMsgs && after.Reconnects == before.Reconnects
+}
+
+// pingTimesOut pings the NATS server, and reports whether it does not answer
+// within timing.Answer.
+func (n *Node) pingTimesOut() bool {
+	ctx, cancel := context.WithTimeout(n.ctx, timing.Answer)
+	defer cancel()
+	return errors.Is(n.conn.FlushWithContext(ctx), context.DeadlineExceeded)
+}
