@@ -358,7 +358,7 @@ func bare(p *push.Policy) *localPartition {
 }
 
 // TestRedact checks for every event with stanzas that their texts are not
-// written to the log.
+// written to the log. With IncludeBody, only the body is.
 func TestRedact(t *testing.T) {
 	const text = "parting is such sweet sorrow"
 	st := push.Stanza{ID: "m1", From: "romeo@example.net", Body: text,
@@ -379,7 +379,7 @@ func TestRedact(t *testing.T) {
 			return bytes.Count(partition.AppendEvent(nil, bare(p).redact(ev)), []byte(text))
 		}
 		assert.Zero(t, inLog(new(push.Policy)), ev.Name())
-		assert.Equal(t, 3, inLog(&push.Policy{IncludeBody: true}), ev.Name())
+		assert.Equal(t, 1, inLog(&push.Policy{IncludeBody: true}), ev.Name())
 	}
 }
 
@@ -387,6 +387,11 @@ func TestRedact(t *testing.T) {
 // they are, and as another node reads them from the log. The verdicts must be
 // the same. The scenarios that the vectors lack run in TestRulesWithoutTexts.
 func TestScenariosThroughLog(t *testing.T) {
+	checkScenariosThroughLog(t, &push.Policy{})
+	checkScenariosThroughLog(t, &push.Policy{IncludeBody: true})
+}
+
+func checkScenariosThroughLog(t *testing.T, policy *push.Policy) {
 	f, err := os.Open("../../examples/vectors/vectors.jsonl")
 	require.NoError(t, err)
 	defer f.Close()
@@ -399,7 +404,7 @@ func TestScenariosThroughLog(t *testing.T) {
 			verdicts[i] = trace.RecordedOf(d).Verdicts
 		}})
 	}
-	in, node, events := trace.NewReader(f), bare(new(push.Policy)), 0
+	in, node, events := trace.NewReader(f), bare(policy), 0
 	for {
 		rec, err := in.Next()
 		if err == io.EOF {

@@ -19,7 +19,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
-	"github.com/xmpp-push/push/wishes"
 )
 
 // This file lets each node know which accounts have registrations. A node does
@@ -137,18 +136,8 @@ func (n *Node) registered(account string) bool {
 // entries that are older than the last one.
 func (n *Node) updateLocal(r bucketEntry) {
 	l := n.partitionOf(r.Account)
-	var rooms []wishes.Room
-	for i := range r.Registrations {
-		if w := r.Registrations[i].Wishes; w != nil {
-			for _, room := range w.Rooms {
-				if room.Nick != "" {
-					rooms = append(rooms, room)
-				}
-			}
-		}
-	}
 	l.mu.Lock()
-	current := l.local.Register(r.Account, len(r.Registrations) > 0, r.Revision, rooms...)
+	current := l.local.Update(r.Account, r.Registrations, r.Revision)
 	for _, ev := range l.local.Presences(r.Account) {
 		l.queueUnawaited(ev)
 		l.queueBatch()

@@ -18,7 +18,9 @@ type Local struct {
 	registered map[uint64]uint64
 	// rooms contains the rooms in which clients use a nickname, by the Hash of
 	// the account. Few accounts have any.
-	rooms    map[uint64][]wishes.Room
+	rooms map[uint64][]wishes.Room
+	// wantsXML contains the accounts with a device that asksForXML, by Hash.
+	wantsXML map[uint64]bool
 	sessions map[string][]*localSession // by account
 }
 
@@ -42,7 +44,19 @@ type localSession struct {
 // NewLocal returns an empty Local.
 func NewLocal() *Local {
 	return &Local{registered: make(map[uint64]uint64), rooms: make(map[uint64][]wishes.Room),
-		sessions: make(map[string][]*localSession)}
+		wantsXML: make(map[uint64]bool), sessions: make(map[string][]*localSession)}
+}
+
+// Update calls Register for the registrations of an account, and also records
+// whether one of them asks for the XML of stanzas.
+func (l *Local) Update(account string, list []push.Registration, revision uint64) bool {
+	if !l.Register(account, len(list) > 0, revision, roomsWithNicks(list)...) {
+		return false
+	}
+	if slices.ContainsFunc(list, asksForXML) {
+		l.wantsXML[Hash(account)] = true
+	}
+	return true
 }
 
 // Register records whether an account has registrations, and the rooms in which
@@ -55,6 +69,7 @@ func (l *Local) Register(account string, registered bool, revision uint64,
 		return false
 	}
 	delete(l.rooms, hash)
+	delete(l.wantsXML, hash)
 	if !registered {
 		// From now on, the log gets no events of this account. If a session
 		// moves to another node and ends there, neither the log nor this node
@@ -77,6 +92,7 @@ func (l *Local) Register(account string, registered bool, revision uint64,
 func (l *Local) Forget() {
 	clear(l.registered)
 	clear(l.rooms)
+	clear(l.wantsXML)
 }
 
 // Nicks appends to list the nicknames that an account's clients use in a room.
@@ -84,12 +100,7 @@ func (l *Local) Nicks(list []string, account, room string) []string {
 	if len(l.rooms) == 0 {
 		return list
 	}
-	for _, r := range l.rooms[Hash(account)] {
-		if r.Room == room {
-			list = append(list, r.Nick)
-		}
-	}
-	return list
+	return appendNicks(list, l.rooms[Hash(account)], room)
 }
 
 // Registered reports whether an account may have registrations.

@@ -509,6 +509,23 @@ func TestMessagesExpireWhileConnected(t *testing.T) {
 	}
 }
 
+// Neither a pending action nor further events of the account keep a message.
+func TestMessagesExpireInBusyAccount(t *testing.T) {
+	for _, events := range [][]push.Event{nil, {push.SessionActive{Session: julietsPhone}}} {
+		s := newStory(t)
+		s.happens(nodeA, fromRomeo("m1"))
+		s.happens(nodeB, push.HibernationStart{Session: julietsPhone, Until: at(time.Hour)})
+		for !s.now.After(at(timing.Recent + time.Minute)) {
+			if s.now.Before(at(timing.Recent)) {
+				require.Contains(t, string(s.snapshot()), "romeo")
+			}
+			s.now = s.now.Add(pauseAfter / 2)
+			s.happens(nodeB, events...)
+		}
+		assert.NotContains(t, string(s.snapshot()), "romeo")
+	}
+}
+
 // TestDeadNodeOfOtherDevice ends the tablet's node after the phone has received
 // a message and has gone to sleep. Only the tablet may have missed the message.
 func TestDeadNodeOfOtherDevice(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 // last record that it includes, a header, and the accounts ordered by name.
 //
 // A snapshot contains the clients' publish options. If the policy includes
-// texts in notifications, it also contains texts of messages.
+// texts in notifications, it also contains texts of messages; see texts.go.
 
 // kindSnapshot is the second byte of a snapshot. Messages have kindBatch or
 // kindRecords there.
@@ -68,7 +68,7 @@ func (a *account) encode() []byte {
 		Registrations: a.Registrations(),
 		State:         state,
 		Homes:         a.locations,
-		Recent:        a.recent,
+		Recent:        a.storedRecent(),
 		Lost:          a.lost,
 	})
 }
@@ -94,7 +94,7 @@ func (s *State) decodeAccount(packed []byte) (*account, error) {
 		return nil, err
 	}
 	a := &account{name: st.Name, locations: st.Homes, recent: st.Recent, lost: st.Lost,
-		registered: len(st.Registrations) > 0}
+		policy: s.policy, registered: len(st.Registrations) > 0}
 	if len(st.State) == 0 {
 		a.Account = push.NewAccount(st.Name, s.policy, st.Registrations)
 		return a, nil

@@ -198,7 +198,7 @@ func (s *State) account(name string, create bool) *account {
 		a = s.unpack(name, packed)
 		delete(s.packed, name)
 	} else {
-		a = &account{name: name, Account: push.NewAccount(name, s.policy, nil)}
+		a = &account{name: name, policy: s.policy, Account: push.NewAccount(name, s.policy, nil)}
 	}
 	a.idleItem.a = a
 	s.accounts[name] = a
@@ -209,6 +209,7 @@ func (s *State) account(name string, create bool) *account {
 // action of the account. If nothing is left to do for the account, settle packs
 // it, or removes it if it has no registrations.
 func (s *State) settle(a *account) {
+	a.dropOld(s)
 	if a.idle(s.now) {
 		s.queue.Set(a, time.Time{})
 		s.idleQueue.Set(&a.idleItem, time.Time{})
@@ -223,7 +224,7 @@ func (s *State) settle(a *account) {
 	s.queue.Set(a, next)
 	var pruneAt time.Time
 	switch {
-	case !next.IsZero():
+	case !next.IsZero() && len(a.recent) == 0:
 	case len(a.locations) == 0 || len(a.recent) > 0:
 		pruneAt = s.now.Add(time.Minute)
 	default:
@@ -303,7 +304,6 @@ func (s *State) Advance(to time.Time, out *Out) {
 		}
 		item, _ := s.idleQueue.Pop(at)
 		item.a.Prune(s.now)
-		item.a.dropOld(s)
 		s.settle(item.a)
 	}
 	if to.After(s.now) {
@@ -568,6 +568,7 @@ type account struct {
 	deadline.Item          // for State.queue
 	idleItem      idleItem // for State.idleQueue
 	name          string
+	policy        *push.Policy // State.policy, which can be nil
 	*push.Account
 	registered bool // the account has registrations
 	shown      bool // a Decided of this owner had them in its field Read
