@@ -30,6 +30,8 @@ type location struct {
 	// Replaced is the number of the event with which a session on another node
 	// took this session's registration, or zero.
 	Replaced uint64
+	// replacedAt is the time of that event. Snapshots do not contain it.
+	replacedAt time.Time
 }
 
 // departure describes the move of a session from a node to another one.
@@ -177,6 +179,7 @@ func (s *State) locateSession(a *account, d *Decided, out *Out) bool {
 		if h.isOn(d.Origin.Node) {
 			next.Since = h.Since // the node only announces the session again
 			next.Replaced = h.Replaced
+			next.replacedAt = h.replacedAt
 		} else if h != nil {
 			s.move(h, d, out)
 			next.Left = h.Left
@@ -523,6 +526,7 @@ func (a *account) noteReplaced(d *Decided) {
 		h := a.location(c.Session)
 		if c.Reason == push.ReasonNewerSession && h != nil && !h.isOn(d.Origin.Node) {
 			h.Replaced = d.Number
+			h.replacedAt = d.At
 		}
 	}
 }
@@ -543,6 +547,7 @@ func (s *State) notifyOfReplaced(a *account, h *location, stanzas []push.Stanza,
 	if newer < 0 {
 		return
 	}
+	before := len(out.Ready)
 	for i := range a.recent {
 		m := &a.recent[i]
 		isSame := func(st push.Stanza) bool { return st.ID == m.Event.Stanza.ID }
@@ -550,6 +555,48 @@ func (s *State) notifyOfReplaced(a *account, h *location, stanzas []push.Stanza,
 			s.raiseLost(a, m, sessions[newer].ID, h.Origin, out)
 		}
 	}
+	until := h.replacedAt.Add(timing.Fetch)
+	if sessions[newer].Hibernated || !s.now.Before(until) {
+		return
+	}
+	ref := Ref{a.name, old.Bound}
+	if slices.Equal(out.Ready[before:], []Ref{ref}) {
+		out.Ready = out.Ready[:before]
+		s.endFetch(a, out)
+		a.fetch = &fetch{ref: ref, session: sessions[newer].ID, until: until}
+	}
+}
+
+// fetch describes a notification that is ready, but is kept out of Out.Ready
+// while the device fetches its messages after a login. If the device
+// acknowledges them, the push.Account drops the notification.
+//
+// The notification stays in State.ready. So a new owner, of any version, sends
+// it at once, and snapshots need not contain a fetch.
+type fetch struct {
+	ref     Ref
+	session string // the device's new session
+	until   time.Time
+}
+
+// isEndedBy reports whether the notification must not wait beyond d. Either the
+// new connection has ended, or another notification would have to wait too.
+func (f *fetch) isEndedBy(d *Decided) bool {
+	switch d.Event.(type) {
+	case push.SessionClose, push.HibernationStart:
+		if d.Event.Subject().ID == f.session {
+			return true
+		}
+	}
+	return slices.ContainsFunc(d.Decision.Verdicts, func(v push.Verdict) bool { return v.Notify })
+}
+
+// endFetch adds the notification of a.fetch to out.Ready, if there is one.
+func (s *State) endFetch(a *account, out *Out) {
+	if a.fetch != nil && s.ready[a.fetch.ref] {
+		out.Ready = append(out.Ready, a.fetch.ref)
+	}
+	a.fetch = nil
 }
 
 // accountedFor returns the IDs of the messages that the client has received

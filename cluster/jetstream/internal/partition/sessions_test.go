@@ -284,6 +284,7 @@ type story struct {
 	t        *testing.T
 	now      time.Time
 	notified []string // IDs of the stanzas that have notified the phone
+	due      []Ref    // from Out.Ready
 }
 
 var julietsPhone = push.SessionID{Account: "juliet@example.com", ID: "phone"}
@@ -308,6 +309,7 @@ func (s *story) happens(by Origin, events ...push.Event) {
 }
 
 func (s *story) collect(out *Out) {
+	s.due = append(s.due, out.Ready...)
 	for _, d := range out.Decided {
 		for _, v := range d.Decision.Verdicts {
 			s.notified = append(s.notified, v.Stanzas...)
@@ -651,6 +653,59 @@ func TestLoginOnOtherNode(t *testing.T) {
 		s.happens(nodeA, push.SessionClose{Session: newer, Received: received})
 		assert.Equal(t, []string{"lost"}, s.notified, report.Name())
 	}
+}
+
+// The phone logs in on node a, and node b reports two lost messages at once.
+// Their notification waits only while the phone can be fetching them.
+func TestFetchAfterLoginOnOtherNode(t *testing.T) {
+	newer := push.SessionID{Account: julietsPhone.Account, ID: "newer"}
+	call := fromRomeo("call")
+	call.Stanza.Class = push.ClassUrgent
+	for name, tt := range map[string]struct {
+		next          push.Event // nil for a takeover
+		atOnce, later int        // stanzas in notifications
+	}{
+		"acknowledges both": {push.Acknowledged{Session: newer, IDs: []string{"m1", "m2"}}, 0, 0},
+		"acknowledges one":  {push.Acknowledged{Session: newer, IDs: []string{"m1"}}, 0, 1},
+		"fetches nothing":   {push.SessionActive{Session: newer}, 0, 2},
+		"logs out":          {push.SessionClose{Session: newer}, 2, 0},
+		"is disconnected":   {push.HibernationStart{Session: newer}, 2, 0},
+		"is called":         {call, 3, 0},
+		"gets a new owner":  {nil, 2, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newStory(t)
+			s.happens(nodeA, fromRomeo("m1"), fromRomeo("m2"),
+				push.SessionOpen{Session: newer, JID: newer.Account + "/phone"})
+			lost := []push.Stanza{fromRomeo("m1").Stanza, fromRomeo("m2").Stanza}
+			s.happens(nodeB, push.AckDelayed{Session: julietsPhone, Stanzas: lost},
+				push.SessionClose{Session: julietsPhone})
+			require.Zero(t, s.publish())
+			if tt.next == nil {
+				s.takeOver()
+				s.due = s.Waiting()
+			} else {
+				s.happens(nodeA, tt.next)
+			}
+			assert.Equal(t, tt.atOnce, s.publish())
+			s.now = s.now.Add(timing.Fetch)
+			s.happens(nodeA)
+			assert.Equal(t, tt.later, s.publish())
+			assert.Empty(t, s.Waiting())
+		})
+	}
+}
+
+// publish sends the due notifications, and returns the number of their stanzas.
+func (s *story) publish() (stanzas int) {
+	for _, ref := range s.due {
+		if n, ok := s.Begin(ref, s.now, new(Out)); ok {
+			stanzas += n.Count
+			s.End(ref, push.Reply{}, s.now, new(Out))
+		}
+	}
+	s.due = nil
+	return stanzas
 }
 
 // The owner names the slips of a host. A late event of a session that has moved

@@ -221,6 +221,9 @@ func (s *State) settle(a *account) {
 	}
 	_, overdueAt := a.Overdue(s.now)
 	next := deadline.Earlier(a.Next(), overdueAt)
+	if a.fetch != nil {
+		next = deadline.Earlier(next, a.fetch.until)
+	}
 	s.queue.Set(a, next)
 	var pruneAt time.Time
 	switch {
@@ -236,6 +239,9 @@ func (s *State) settle(a *account) {
 // addDue adds to out.Ready the registrations of an account whose notification
 // is due now.
 func (s *State) addDue(a *account, eff *push.Effects, out *Out) {
+	if a.fetch != nil && !s.now.Before(a.fetch.until) {
+		s.endFetch(a, out)
+	}
 	var buf [4]push.Key
 	for _, k := range a.Due(s.now, buf[:0], eff) {
 		ref := Ref{a.name, k}
@@ -476,6 +482,9 @@ func (s *State) decide(a *account, d *Decided, facts push.Facts, out *Out) {
 	if d.Decision.Reason == push.ReasonTooManySessions {
 		a.forgetLocations(s.now)
 	}
+	if a.fetch != nil && a.fetch.isEndedBy(d) {
+		s.endFetch(a, out)
+	}
 	s.addDue(a, &d.Decision.Effects, out)
 	s.addEffects(a, &d.Decision.Effects, out)
 }
@@ -580,6 +589,8 @@ type account struct {
 	// lost contains sessions that were closed because their node seemed dead.
 	// If such a session is still open, it gets its registration back.
 	lost []lostSession
+	// fetch is nil unless a notification waits for a device that has logged in.
+	fetch *fetch
 }
 
 // idleItem is an element of State.idleQueue.

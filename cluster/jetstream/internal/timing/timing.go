@@ -177,6 +177,9 @@ const (
 	// messages of twice that time (push.Received), because a message can reach
 	// the client before it reaches the log.
 	Overtaking = Acknowledgement / 2
+	// Fetch is the time that a device gets after a login on another node, to
+	// fetch and acknowledge the messages that its old session has lost.
+	Fetch = Acknowledgement / 6
 	// Lost is how long a session of a dead node can still be resumed on another
 	// node.
 	Lost = time.Hour
