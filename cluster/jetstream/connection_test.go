@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // joinOverNetwork starts three NATS servers, and a node outside of them. The
@@ -38,6 +39,13 @@ func joinOverNetwork(t *testing.T, offset int, opts ...nats.Option) (*Node, *pro
 	return n, f.procs[leader]
 }
 
+// suspend stops a process, and waits until it no longer runs.
+func suspend(t *testing.T, p *proc) {
+	p.signal(syscall.SIGSTOP)
+	_, err := syscall.Wait4(p.cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
+	require.NoError(t, err)
+}
+
 // untilAccepted repeats a message until n accepts it, and returns how long that
 // has taken.
 func untilAccepted(t *testing.T, n *Node) time.Duration {
@@ -53,6 +61,7 @@ func untilAccepted(t *testing.T, n *Node) time.Duration {
 
 // TestHangingServer suspends the node's NATS server, which also leads the log.
 func TestHangingServer(t *testing.T) {
+	testenv.SecondTry(t, "NATS needs several elections if the votes are split")
 	t.Parallel()
 	for _, full := range []bool{false, true} {
 		t.Run(fmt.Sprint("full=", full), func(t *testing.T) {
@@ -61,7 +70,7 @@ func TestHangingServer(t *testing.T) {
 				opts = append(opts, nats.FlusherTimeout(5*time.Second))
 			}
 			n, leader := joinOverNetwork(t, 0, opts...)
-			leader.signal(syscall.SIGSTOP)
+			suspend(t, leader)
 			if full {
 				go fillSendBuffer(n.conn)
 			}
@@ -85,7 +94,7 @@ func fillSendBuffer(conn *nats.Conn) {
 func TestElectionKeepsConnection(t *testing.T) {
 	t.Parallel()
 	n, leader := joinOverNetwork(t, 1)
-	leader.signal(syscall.SIGSTOP)
+	suspend(t, leader)
 	untilAccepted(t, n)
 	assert.Zero(t, n.conn.Stats().Reconnects)
 }

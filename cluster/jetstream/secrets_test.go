@@ -63,6 +63,7 @@ var markedStanzas = []struct{ name, typ, payload string }{
 	{"presence", "subscribe", `<status>mark-xml</status>`},
 	{"iq", "set", `<jingle xmlns="urn:xmpp:jingle:1" action="session-initiate" sid="c2">
 		mark-xml</jingle>`},
+	{"message", "chat", `<body>mark-text</body>`}, // the notification has the last text
 }
 
 // markedServer is a cluster of one node, whose push service is down.
