@@ -128,8 +128,12 @@ func (Tick) record()    {}
 // Alone is an event of the cluster itself. It contains the notifications that a
 // node sent while it could not reach the log.
 //
-// Other packages cannot implement push.Event. So Alone embeds an event of
-// package push that only contains the account.
+// Alone and Import travel in a node's Queue and in a Batch, so they must be a
+// push.Event. That interface has an unexported method, which they can only get
+// by embedding. They embed AccountRemoved because it contains just the account.
+// No account is removed: State.Batch handles both events itself, and never
+// passes them to a push.Account. The name of the embedded field is part of the
+// log's format, so no other type can take its place.
 type Alone struct {
 	push.AccountRemoved
 	// Told contains the notified registrations. The name is part of the
@@ -156,7 +160,8 @@ func Late(ev push.Event, waited time.Duration) push.Event {
 func (Alone) Name() string { return "alone" }
 
 // Import is another event of the cluster itself. It contains registrations from
-// the Store that a host used before its server joined a cluster.
+// the Store that a host used before its server joined a cluster. See Alone for
+// the embedded field.
 type Import struct {
 	push.AccountRemoved
 	Registrations []push.Registration
