@@ -34,7 +34,7 @@ func (c *cli) parseFilter(flags *flag.FlagSet, args []string) (filter, error) {
 	flags.Var((*jidFlag)(&f.Service), "service", "`JID` of the push service")
 	flags.BoolVar(&f.Disabled, "disabled", false, "only registrations that errors disabled")
 	setting.DurationVar(flags, &f.older, "older", 0, "only registrations without an enable, "+
-		"an import or a successful publish for this `time`, such as 180d")
+		"an import, an undo or a successful publish for this `time`, such as 180d")
 	if err := c.parseFlags(flags, args); err != nil {
 		return f, err
 	}
@@ -68,11 +68,26 @@ func (f filter) each(ctx context.Context, s *sqlstore.Store,
 		}
 		n++
 	}
-	// This is checked last, because a server can store accounts without "@".
-	if n == 0 && f.Account != "" && !strings.Contains(f.Account, "@") {
-		return 0, fmt.Errorf("-account %s is not an address such as juliet@example.com", f.Account)
+	if n == 0 {
+		return 0, f.checkAccount(ctx, s)
 	}
 	return n, nil
+}
+
+// checkAccount returns an error if the user has left out the account's domain.
+// A server can store its accounts without "@", so the first stored account
+// serves as an example.
+func (f filter) checkAccount(ctx context.Context, s *sqlstore.Store) error {
+	if f.Account == "" || strings.Contains(f.Account, "@") {
+		return nil
+	}
+	for first, err := range s.All(ctx, sqlstore.Filter{}) {
+		if err != nil || !strings.Contains(first.Account, "@") {
+			return err
+		}
+		return fmt.Errorf("-account %s is not an address such as juliet@example.com", f.Account)
+	}
+	return nil
 }
 
 // String describes the selected devices, such as "not used for 6 minutes".

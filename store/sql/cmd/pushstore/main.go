@@ -32,9 +32,9 @@
 // Other servers notice it within minutes, when they read the account again.
 //
 // A filter consists of one or more of the flags -account, -service, -older and
-// -disabled. -older selects registrations without an enable, an import or a
-// successful publish for this time. The flags of list, purge, revive and import
-// follow the command. All other flags precede it.
+// -disabled. -older selects registrations without an enable, an import, an undo
+// or a successful publish for this time. The flags of list, purge, revive and
+// import follow the command. All other flags precede it.
 //
 // The flag -database is the name of a file, a URL such as postgres://…, or a
 // libpq connection string. If it contains a password, set the environment
@@ -112,6 +112,10 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if textfile.IsTerminal(stderr) {
 		c.progress.terminal = stderr
 	}
+	return c.run(ctx, args)
+}
+
+func (c *cli) run(ctx context.Context, args []string) error {
 	defer c.progress.end()
 	c.defineFlags()
 	if err := c.flags.Parse(args); err != nil {
@@ -148,12 +152,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return c.do(ctx, t)
 }
 
-// reportUnused warns of the flags before a command that have no effect. They
-// are no error, because a script may give the same flags to each command.
+// reportUnused points out the flags before a command that have no effect.
 func (c *cli) reportUnused(command string, args []string) {
 	for _, name := range setting.Repeated(c.flags, args) {
 		if name != "key" {
-			c.warn("only the last -" + name + " has an effect")
+			c.hint("only the last -" + name + " has an effect")
 		}
 	}
 	usesDatabase := command != "key" && command != "exporter"
@@ -161,7 +164,7 @@ func (c *cli) reportUnused(command string, args []string) {
 	c.flags.Visit(func(f *flag.Flag) {
 		isKey := f.Name == "key" || f.Name == "current"
 		if !usesDatabase || isKey && !usesKeys {
-			c.warn("-" + f.Name + " has no effect with " + command)
+			c.hint("-" + f.Name + " has no effect with " + command)
 		}
 	})
 }
@@ -204,7 +207,7 @@ func (c *cli) addKey(value string) error {
 		return fmt.Errorf("%s contains other characters than hexadecimal digits", file)
 	}
 	if c.keys.Keys[id] != nil {
-		c.warn("only the last -key with the ID " + id + " has an effect")
+		c.hint("only the last -key with the ID " + id + " has an effect")
 	}
 	c.keys.Keys[id] = key
 	return nil
@@ -217,6 +220,15 @@ func (c *cli) refuse(problem string) error {
 }
 
 func (c *cli) warn(problem string) { fmt.Fprintln(c.stderr, "pushstore:", problem) }
+
+// hint is like warn, but prints only to a terminal. It is for arguments without
+// an effect. A script may give the same flags to each command, and cron mails
+// whatever the script prints.
+func (c *cli) hint(problem string) {
+	if c.progress.terminal != nil {
+		c.warn(problem)
+	}
+}
 
 // usage is like refuse, but also prints how to use the program.
 func (c *cli) usage(problem string) error {
@@ -263,16 +275,15 @@ func (c *cli) do(ctx context.Context, t task) error {
 			return err
 		}
 	}
+	if t.corrupt == nil {
+		t.corrupt = func(e *sqlstore.CorruptError) { c.warn(e.Error()) }
+	}
 	store, err := sqlstore.Open(ctx, db, dialect, &sqlstore.Options{
 		Prefix:     c.prefix,
 		KeepSchema: !t.creates, // an upgrade would prevent an older server from starting
 		CacheSize:  -1,
 		Keys:       c.keys,
-		Corrupt: func(e *sqlstore.CorruptError) {
-			if !t.needsNoKey || !errors.Is(e, sqlstore.ErrKey) {
-				c.warn(e.Error())
-			}
-		},
+		Corrupt:    t.corrupt,
 	})
 	if errors.Is(err, sqlstore.ErrOlderSchema) && dialect == sqlstore.SQLite {
 		return c.explainSchema(ctx, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -62,6 +63,15 @@ func must(t *testing.T, args ...string) string {
 		t.Fatalf("%q: %v\n%s", args, err, out)
 	}
 	return out
+}
+
+// silently runs a command that must succeed and write nothing to stderr.
+func silently(t *testing.T, args ...string) (stdout string) {
+	t.Helper()
+	var out, errOut strings.Builder
+	require.NoError(t, run(t.Context(), args, &out, &errOut), "%q", args)
+	assert.Empty(t, errOut.String(), "%q", args)
+	return out.String()
 }
 
 func TestCommands(t *testing.T) {
@@ -215,17 +225,32 @@ func TestUsage(t *testing.T) {
 	}
 }
 
+// TestArgumentsWithoutEffect checks that a user at a terminal gets a hint, and
+// that a script does not.
 func TestArgumentsWithoutEffect(t *testing.T) {
-	addDevice(t, use(t, "push.db"), juliet, "n1", 0)
+	s := use(t, "push.db")
 	must(t, "key", "k1")
 	for args, want := range map[string]string{
 		"-database other.db -database push.db list": "only the last -database",
 		"-key k1=k1 -current k1 backup saved.db":    "-current has no effect with backup",
 		"list -account juliet@example.com/phone":    "a resource selects no device",
 		"purge -disabled -older 0":                  "-older=0s has no effect",
+		"-database push.db exporter prosody":        "-database has no effect",
+		"-key k1=k1 -key k1=k1 list":                "only the last -key",
+		"list -older 9d -older 1d":                  "only the last -older",
+
+		"delete juliet@example.com/phone push.example.net n1": "the resource has no effect",
 	} {
-		assert.Contains(t, must(t, strings.Fields(args)...), want)
+		addDevice(t, s, juliet, "n1", 0)
+		silently(t, strings.Fields(args)...)
+
+		addDevice(t, s, juliet, "n1", 0)
+		var hints strings.Builder
+		c := &cli{stdout: io.Discard, stderr: &hints, progress: progress{terminal: io.Discard}}
+		require.NoError(t, c.run(t.Context(), strings.Fields(args)))
+		assert.Contains(t, hints.String(), want)
 	}
+	addDevice(t, s, juliet, "n1", 0)
 	_, err := command(t, "purge", "-account", "juliet")
 	assert.ErrorContains(t, err, "not an address")
 	assert.Contains(t, must(t, "purge", "-account", juliet, "-disabled=false"), "To undo this")
@@ -241,6 +266,62 @@ func TestList(t *testing.T) {
 	assert.Contains(t, out, "\terrors 2, refusals 0\tenabled\tdevice phone\n")
 	assert.Contains(t, out, `device "iPad\u009b"`)
 	assert.Contains(t, must(t, "list", "-account", juliet, "-json"), `"name":"iPad\u009b"`)
+}
+
+// TestListColumns pins the output that scripts read.
+func TestListColumns(t *testing.T) {
+	at := time.Date(2026, 2, 3, 4, 5, 6, 0, time.UTC)
+	key := push.Key{Service: "push.example.net", Node: "n1"}
+	health := push.Health{
+		Errors: 1, Refusals: 2, Cause: "gone",
+		Succeeded: at.AddDate(0, 0, 1), Disabled: at.AddDate(0, 0, 2),
+	}
+	require.NoError(t, use(t, "push.db").Import(t.Context(), []push.Registration{
+		{Account: juliet, Key: key, Enabled: at},
+		{Account: "romeo@example.com", Key: key, Enabled: at, Client: "/phone", Health: health},
+	}))
+	const want = "juliet@example.com\tpush.example.net\t\"n1\"\tenabled 2026-02-03\t" +
+		"succeeded never\terrors 0, refusals 0\tenabled\tdevice unknown\n" +
+		"romeo@example.com\tpush.example.net\t\"n1\"\tenabled 2026-02-03\t" +
+		"succeeded 2026-02-04\terrors 1, refusals 2\tdisabled 2026-02-05 gone\tdevice phone\n"
+	assert.Equal(t, want, silently(t, "list"))
+}
+
+// TestListUnreadable undoes a purge after a change of keys.
+func TestListUnreadable(t *testing.T) {
+	s := use(t, "push.db")
+	for _, account := range []string{juliet, "romeo@example.com"} {
+		r := push.Registration{Account: account, Options: []push.Field{{Var: "secret"}}}
+		_, err := s.Enable(t.Context(), r, 0)
+		require.NoError(t, err)
+	}
+	must(t, "key", "k1")
+	must(t, "key", "k2")
+	must(t, "-key", "k1=k1", "-current", "k1", "reseal")
+	file := undoFile(t, must(t, "purge", "-account", juliet, "-older", "1d"))
+	must(t, "-key", "k1=k1", "-key", "k2=k2", "-current", "k2", "reseal")
+	must(t, "restore", file)
+	for args, want := range map[string][]string{
+		"-key k2=k2 list":                    {"unreadable", "enabled"},
+		"-key k2=k2 list -account " + juliet: {"unreadable"},
+		"-key k1=k2 -key k2=k2 list":         {"unreadable", "enabled"},
+		"-key k1=k1 -key k2=k2 list":         {"enabled", "enabled"},
+		"list":                               {"enabled", "enabled"},
+		"list -account " + juliet:            {"enabled"},
+	} {
+		var states []string
+		for line := range strings.Lines(silently(t, strings.Fields(args)...)) {
+			states = append(states, strings.Split(line, "\t")[6])
+		}
+		assert.Equal(t, want, states, args)
+	}
+	assert.Contains(t, silently(t, "-key", "k2=k2", "list", "-json"), `"unreadable":true`)
+}
+
+func TestAccountsWithoutDomain(t *testing.T) {
+	addDevice(t, use(t, "push.db"), "romeo", "n1", 0)
+	assert.Empty(t, silently(t, "list", "-account", "juliet"))
+	assert.Contains(t, silently(t, "purge", "-account", "juliet"), "0 registrations deleted")
 }
 
 func TestWebPushService(t *testing.T) {

@@ -72,52 +72,54 @@ func (c *cli) purge(ctx context.Context, s *sqlstore.Store, f filter, dryRun boo
 	}
 	defer undo.removeOld()
 	var deleted int
-	var file string
+	var notes []string
 	switch {
 	case f.isWholeAccount:
-		deleted, err = c.erase(ctx, s, f.Account, undo)
+		deleted, notes, err = c.erase(ctx, s, f.Account, undo)
 	case selected > 0:
-		deleted, file, err = undo.move(ctx, s, f.Filter)
-		// A nightly purge must also work on a full or read-only disk. But a
-		// purge of most devices is probably a slip.
-		if err != nil && ctx.Err() == nil && selected <= total/2 {
-			c.warn(fmt.Sprintf("%v; deleting the remaining devices without a copy", err))
-			var rest int
-			rest, err = s.Purge(ctx, f.Filter)
-			deleted += rest
-		}
+		deleted, notes, err = undo.purge(ctx, s, f.Filter, selected > total/2)
 	}
 	// Scripts read the number at the beginning of the output.
 	c.printf("%s deleted\n%s\n", words.Plural(deleted, "registration"), selection)
-	if file != "" {
-		c.printf("To undo this, restore %s\n", file)
+	for _, note := range notes {
+		c.printf("%s\n", note)
 	}
 	return err
 }
 
 // erase removes all data of an account from the database, its log and its undo
-// files. It returns the number of registrations that the database had.
+// files. It returns the number of registrations that the database had, and
+// notes that tell the user where the account may remain.
 func (c *cli) erase(ctx context.Context, s *sqlstore.Store, account string,
-	undo undoPlace) (int, error) {
+	undo undoPlace) (deleted int, notes []string, err error) {
 	removed, err := s.Remove(ctx, account, push.Key{})
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
-	for _, file := range undo.files() {
+	files, err := undo.files()
+	notes = []string{
+		fmt.Sprintf("Looked for undo files in %s, and found %d.",
+			undo.describe(" and "), len(files)),
+		"Other system users may have undo files elsewhere. If so, repeat the command as each.",
+		"Backups are not changed.",
+	}
+	noteFailure := func(place string, err error) {
+		if err != nil {
+			notes = append(notes, fmt.Sprintf("%s may still contain the account: %v", place, err))
+		}
+	}
+	noteFailure("A folder", err)
+	for _, file := range files {
 		err := withFile(ctx, file, undoPrefix, func(saved *sqlstore.Store) error {
 			_, err := saved.Remove(ctx, account, push.Key{})
 			return err
 		})
-		if err != nil {
-			c.warn(fmt.Sprintf("%s may still contain the account: %v", file, err))
-		}
+		noteFailure(file, err)
 	}
 	if !postgresName.MatchString(c.database) {
-		if err := c.emptyLog(ctx); err != nil {
-			c.warn(fmt.Sprintf("SQLite's log may still contain the account: %v", err))
-		}
+		noteFailure("SQLite's log", c.emptyLog(ctx))
 	}
-	return len(removed), nil
+	return len(removed), notes, nil
 }
 
 // emptyLog empties the write-ahead log of an SQLite database.
@@ -161,6 +163,43 @@ func (c *cli) findUndoPlace(ctx context.Context) (undoPlace, error) {
 	return undoPlace{append(folders, os.TempDir()), name + suffix}, err
 }
 
+// describe returns the absolute paths of the folders, separated by sep.
+func (p undoPlace) describe(sep string) string {
+	var paths []string
+	for _, folder := range p.folders {
+		if absolute, err := filepath.Abs(folder); err == nil {
+			folder = absolute
+		}
+		paths = append(paths, folder)
+	}
+	return strings.Join(paths, sep)
+}
+
+// purge deletes the registrations that f selects. It returns their number, and
+// notes that tell the user whether that can be undone.
+//
+// A nightly purge must also work on a full or read-only disk. But a purge of
+// most devices is probably a slip, so it fails without an undo file.
+func (p undoPlace) purge(ctx context.Context, s *sqlstore.Store, f sqlstore.Filter,
+	selectsMost bool) (deleted int, notes []string, err error) {
+	deleted, file, err := p.move(ctx, s, f)
+	if file != "" {
+		notes = append(notes, "To undo this, restore "+file)
+	}
+	if err == nil || ctx.Err() != nil {
+		return deleted, notes, err
+	}
+	if selectsMost {
+		return deleted, notes, fmt.Errorf("%w\nA purge of more than half of all devices needs an "+
+			"undo file. Make sure that %s is writable and has room, or select fewer devices",
+			err, p.describe(" or "))
+	}
+	rest, restErr := s.Purge(ctx, f)
+	notes = append(notes,
+		fmt.Sprintf("%s deleted without a copy: %v", words.Plural(rest, "device"), err))
+	return deleted + rest, notes, restErr
+}
+
 // move moves the registrations that f selects to a new undo file. It returns
 // their number and the name of the file, even if it has moved only some.
 func (p undoPlace) move(ctx context.Context, s *sqlstore.Store,
@@ -186,10 +225,14 @@ func (p undoPlace) move(ctx context.Context, s *sqlstore.Store,
 	return moved, file, err
 }
 
-// files returns the names of the undo files, the newest first.
-func (p undoPlace) files() (files []string) {
+// files returns the names of the undo files, the newest first. If it cannot
+// read a folder, it returns the files of the others and an error.
+func (p undoPlace) files() (files []string, err error) {
 	for _, folder := range p.folders {
-		entries, _ := os.ReadDir(folder) // the folder need not exist
+		entries, readErr := os.ReadDir(folder)
+		if !errors.Is(readErr, os.ErrNotExist) {
+			err = errors.Join(err, readErr)
+		}
 		for _, e := range entries {
 			if e.Type().IsRegular() && !p.timeOf(e.Name()).IsZero() {
 				files = append(files, filepath.Join(folder, e.Name()))
@@ -197,7 +240,7 @@ func (p undoPlace) files() (files []string) {
 		}
 	}
 	slices.SortFunc(files, func(a, b string) int { return p.timeOf(b).Compare(p.timeOf(a)) })
-	return files
+	return files, err
 }
 
 // timeOf returns the time of an undo file, or zero for any other file.
@@ -215,7 +258,8 @@ func (p undoPlace) timeOf(file string) time.Time {
 
 // removeOld removes the undo files beyond maxUndoAge and maxUndoFiles.
 func (p undoPlace) removeOld() {
-	for i, file := range p.files() {
+	files, _ := p.files() // the next purge tries again
+	for i, file := range files {
 		age := time.Since(p.timeOf(file))
 		if age > maxUndoAge || i >= maxUndoFiles && age > minUndoAge {
 			_ = os.Remove(file) // it may belong to another user
@@ -229,6 +273,11 @@ func (c *cli) undoPurge(ctx context.Context, s *sqlstore.Store, copied string) e
 		n, err := saved.Move(ctx, s, sqlstore.Filter{})
 		c.printf("%s back in the database; all others are unchanged\n",
 			words.Plural(n, "registration is", "registrations are"))
+		if n > 0 {
+			c.printf("For -older, the restored devices count as used now.\n")
+			c.warn("an undo also restores phones that were switched off or reported lost " +
+				"after the purge; remove those again with `pushstore delete`")
+		}
 		return err
 	})
 }

@@ -79,7 +79,9 @@ func testUndoPurge(t *testing.T, database string) {
 	addDevice(t, s, "romeo@example.com", "n2", 0)
 	romeo := must(t, "list")
 	must(t, "purge", "-account", "tybalt@example.com")
-	assert.Contains(t, must(t, "restore", undoFile(t, out)), "2 registrations are back")
+	out = must(t, "restore", undoFile(t, out))
+	assert.Contains(t, out, "2 registrations are back")
+	assert.Contains(t, out, "also restores phones that were switched off")
 	assert.Equal(t, romeo, must(t, "list", "-service", "push.example.net"))
 
 	must(t, "-key", "k1=k1", "reseal")
@@ -102,13 +104,47 @@ func TestPurgeSparesImported(t *testing.T) {
 	assert.Contains(t, must(t, "purge", "-older", "1ns"), "1 registration deleted")
 }
 
+func TestPurgeSparesRestored(t *testing.T) {
+	const day = 24 * time.Hour
+	s := use(t, "push.db")
+	addDevice(t, s, juliet, "untried", 500*day)
+	for node, age := range map[string]time.Duration{"notified": 300 * day, "other": 100 * day} {
+		addDevice(t, s, juliet, node, 400*day)
+		key := push.Key{Service: "push.example.net", Node: node}
+		success := push.Update{Succeeded: time.Now().Add(-age)}
+		require.NoError(t, s.Update(t.Context(), juliet, key, success))
+	}
+	must(t, "restore", undoFile(t, must(t, "purge", "-older", "180d")))
+	assert.Contains(t, must(t, "purge", "-older", "90d"), "1 of 3 devices")
+	assert.NotContains(t, must(t, "list"), "other")
+	// The undo gets old too.
+	assert.Contains(t, must(t, "purge", "-older", "1ns"), "2 registrations deleted")
+}
+
+// TestEraseNamesFolders erases an account as another system user than the one
+// who has purged it.
+func TestEraseNamesFolders(t *testing.T) {
+	addDevice(t, use(t, pgtest.New(t, false).URL), juliet, "n1", time.Hour)
+	t.Setenv("TMPDIR", t.TempDir())
+	file := undoFile(t, must(t, "purge", "-older", "1m"))
+	home := os.Getenv("HOME")
+	isolateCache(t)
+	out := silently(t, "purge", "-account", juliet)
+	assert.Contains(t, out, "Looked for undo files in "+os.Getenv("HOME"))
+	assert.Contains(t, out, os.TempDir()+", and found 0.\nOther system users may have")
+
+	t.Setenv("HOME", home)
+	write(t, file, "damaged")
+	assert.Contains(t, silently(t, "purge", "-account", juliet), file+" may still contain")
+}
+
 func TestEraseLeavesNoCopy(t *testing.T) {
 	s := use(t, "push.db")
 	addDevice(t, s, juliet, "old", time.Hour)
 	addDevice(t, s, juliet, "new", 0)
 	require.NoError(t, s.Keep(t.Context(), juliet, []byte("pending")))
 	must(t, "purge", "-older", "30m")
-	assert.NotContains(t, must(t, "purge", "-account", juliet), "undo")
+	assert.NotContains(t, must(t, "purge", "-account", juliet), "To undo")
 	files, _ := filepath.Glob("*")
 	require.Len(t, files, 4, "the database with its log and index, and an undo file")
 	for _, file := range files {
@@ -155,8 +191,9 @@ func TestPurgeWithoutUndoFile(t *testing.T) {
 	addDevice(t, s, juliet, "n1", time.Hour)
 	addDevice(t, s, juliet, "n2", 200*24*time.Hour)
 	_, err := command(t, "purge", "-older", "6m")
-	assert.ErrorContains(t, err, "undo file")
-	out := must(t, "purge", "-older", "180d")
+	assert.ErrorContains(t, err, "more than half of all devices needs an undo file")
+	assert.ErrorContains(t, err, os.Getenv("PWD")+" is writable")
+	out := silently(t, "purge", "-older", "180d")
 	assert.Contains(t, out, "1 registration deleted")
 	assert.Contains(t, out, "without a copy")
 }

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode"
 
@@ -41,8 +42,9 @@ type task struct {
 	onlyReads bool
 	// announces is set if servers have to be notified afterwards.
 	announces bool
-	// needsNoKey is set if a missing encryption key deserves no warning.
-	needsNoKey bool
+	// corrupt is called for each row that cannot be read. If nil, a warning is
+	// printed.
+	corrupt func(*sqlstore.CorruptError)
 }
 
 func (c *cli) parseTask(command string, args []string) (task, error) {
@@ -81,7 +83,8 @@ func (c *cli) refuseArguments(command string, args []string) error {
 
 // parseFlags parses the arguments of a command that accepts only flags. It
 // refuses a repeated flag, an empty value and a negative duration, which would
-// select other registrations than the user meant.
+// select other registrations than the user meant. The command list changes
+// nothing, so its flags may be repeated.
 func (c *cli) parseFlags(flags *flag.FlagSet, args []string) error {
 	if err := flags.Parse(args); err != nil {
 		return errUsage
@@ -89,8 +92,11 @@ func (c *cli) parseFlags(flags *flag.FlagSet, args []string) error {
 	if flags.NArg() > 0 {
 		return c.refuse(fmt.Sprintf("unexpected %q", flags.Arg(0)))
 	}
-	if names := setting.Repeated(flags, args); len(names) > 0 {
-		return c.refuse("-" + names[0] + " is given twice; run the command once for each value")
+	for _, name := range setting.Repeated(flags, args) {
+		if c.flags.Arg(0) != "list" {
+			return c.refuse("-" + name + " is given twice; run the command once for each value")
+		}
+		c.hint("only the last -" + name + " has an effect")
 	}
 	var err error
 	flags.Visit(func(f *flag.Flag) {
@@ -98,7 +104,7 @@ func (c *cli) parseFlags(flags *flag.FlagSet, args []string) error {
 		if d, _ := time.ParseDuration(text); text == "" || d < 0 {
 			err = c.refuse("-" + f.Name + " must not be empty or negative")
 		} else if text == f.DefValue && selects(f) {
-			c.warn(fmt.Sprintf("-%s=%s has no effect", f.Name, text))
+			c.hint(fmt.Sprintf("-%s=%s has no effect", f.Name, text))
 		}
 	})
 	return err
@@ -118,37 +124,72 @@ func (c *cli) listTask(args []string) (task, error) {
 		return task{}, err
 	}
 	if filter.hasResource {
-		c.warn("a resource selects no device, so all of the account's devices are listed")
+		c.hint("a resource selects no device, so all of the account's devices are listed")
 	}
 	write := writeText
 	if *asJSON {
 		write = writeJSON
 	}
+	reader := &detailReader{hasKeys: len(c.keys.Keys) > 0, wantsNames: filter.Account != ""}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
-		names, err := deviceNames(ctx, s, filter.Account)
-		if err != nil {
-			return err
-		}
-		_, err = filter.each(ctx, s, func(r push.Registration) error {
-			return write(c.stdout, r, names[r.Key])
+		_, err := filter.each(ctx, s, func(r push.Registration) error {
+			d, err := reader.read(ctx, s, r)
+			if err != nil {
+				return err
+			}
+			return write(c.stdout, r, d)
 		})
 		return err
 	}
-	return task{run: run, onlyReads: true, needsNoKey: true}, nil
+	return task{run: run, onlyReads: true, corrupt: reader.corrupt}, nil
 }
 
-// deviceNames returns the names that the devices of an account have given
-// themselves. They are stored with the secrets, which Store.All leaves out.
-func deviceNames(ctx context.Context, s *sqlstore.Store,
-	account string) (map[push.Key]string, error) {
-	rs, err := s.List(ctx, account)
-	names := make(map[push.Key]string)
-	for _, r := range rs {
-		if r.Wishes != nil {
-			names[r.Key] = r.Wishes.Name
+// details are what list learns from the secrets of a registration, which
+// Store.All leaves out.
+type details struct {
+	name         string // the name that the device has given itself
+	isUnreadable bool
+}
+
+// A detailReader reads details. That takes a query for each account, so it
+// reads nothing unless it has keys to check or names are wanted.
+type detailReader struct {
+	hasKeys    bool
+	wantsNames bool
+
+	account    string // the account that was read last
+	readable   []push.Registration
+	unreadable sync.Map // has the push.Key of each unreadable row of the account
+}
+
+// corrupt is the Store's Options.Corrupt. If the user has given no key at all,
+// a missing key says nothing about the row.
+func (dr *detailReader) corrupt(e *sqlstore.CorruptError) {
+	if dr.hasKeys || !errors.Is(e, sqlstore.ErrKey) {
+		dr.unreadable.Store(e.Key, true)
+	}
+}
+
+func (dr *detailReader) read(ctx context.Context, s *sqlstore.Store,
+	r push.Registration) (d details, err error) {
+	if !dr.hasKeys && !dr.wantsNames {
+		return d, nil
+	}
+	if r.Account != dr.account {
+		dr.account = r.Account
+		dr.unreadable.Clear()
+		dr.readable, err = s.List(ctx, r.Account)
+		if err != nil {
+			return d, err
 		}
 	}
-	return names, err
+	_, d.isUnreadable = dr.unreadable.Load(r.Key)
+	for _, whole := range dr.readable {
+		if dr.wantsNames && whole.Key == r.Key && whole.Wishes != nil {
+			d.name = whole.Wishes.Name
+		}
+	}
+	return d, nil
 }
 
 // jidFlag is a flag whose value is a JID in prepared form, or the origin of a
@@ -192,7 +233,7 @@ func (c *cli) deleteTask(args []string) (task, error) {
 		if key.Node == "" {
 			return task{}, c.refuse(resourceProblem)
 		}
-		c.warn("the resource has no effect, because NODE selects the device")
+		c.hint("the resource has no effect, because NODE selects the device")
 	}
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		removed, err := s.Remove(ctx, account.Bare().String(), key)
@@ -301,42 +342,46 @@ func parseJID(text string) (jid.JID, error) {
 
 // line is a registration in the output of list -json.
 type line struct {
-	Account   string    `json:"account"`
-	Service   string    `json:"service"`
-	Node      string    `json:"node"`
-	Client    string    `json:"client,omitempty"`
-	Name      string    `json:"name,omitempty"`
-	Enabled   time.Time `json:"enabled"`
-	Succeeded time.Time `json:"succeeded,omitzero"`
-	Errors    int       `json:"errors,omitempty"`
-	Refusals  int       `json:"refusals,omitempty"`
-	Disabled  time.Time `json:"disabled,omitzero"`
-	Cause     string    `json:"cause,omitempty"`
+	Account    string    `json:"account"`
+	Service    string    `json:"service"`
+	Node       string    `json:"node"`
+	Client     string    `json:"client,omitempty"`
+	Name       string    `json:"name,omitempty"`
+	Enabled    time.Time `json:"enabled"`
+	Succeeded  time.Time `json:"succeeded,omitzero"`
+	Errors     int       `json:"errors,omitempty"`
+	Refusals   int       `json:"refusals,omitempty"`
+	Disabled   time.Time `json:"disabled,omitzero"`
+	Cause      string    `json:"cause,omitempty"`
+	Unreadable bool      `json:"unreadable,omitempty"`
 }
 
-func writeJSON(w io.Writer, r push.Registration, name string) error {
+func writeJSON(w io.Writer, r push.Registration, d details) error {
 	return json.NewEncoder(textfile.JSONWriter{W: w}).Encode(line{
-		Account:   r.Account,
-		Service:   r.Service,
-		Node:      r.Node,
-		Client:    r.Client,
-		Name:      name,
-		Enabled:   r.Enabled,
-		Succeeded: r.Health.Succeeded,
-		Errors:    r.Health.Errors,
-		Refusals:  r.Health.Refusals,
-		Disabled:  r.Health.Disabled,
-		Cause:     r.Health.Cause,
+		Account:    r.Account,
+		Service:    r.Service,
+		Node:       r.Node,
+		Client:     r.Client,
+		Name:       d.name,
+		Enabled:    r.Enabled,
+		Succeeded:  r.Health.Succeeded,
+		Errors:     r.Health.Errors,
+		Refusals:   r.Health.Refusals,
+		Disabled:   r.Health.Disabled,
+		Cause:      r.Health.Cause,
+		Unreadable: d.isUnreadable,
 	})
 }
 
-func writeText(w io.Writer, r push.Registration, name string) error {
+func writeText(w io.Writer, r push.Registration, d details) error {
 	h := r.Health
 	state := "enabled"
 	if !h.Disabled.IsZero() {
 		state = "disabled " + day(h.Disabled) + " " + printable(h.Cause)
+	} else if d.isUnreadable {
+		state = "unreadable"
 	}
-	device := cmp.Or(name, strings.TrimPrefix(r.Client, "/"), "unknown")
+	device := cmp.Or(d.name, strings.TrimPrefix(r.Client, "/"), "unknown")
 	// Scripts count the columns, so a new one belongs at the end.
 	_, err := fmt.Fprintf(w,
 		"%s\t%s\t%q\tenabled %s\tsucceeded %s\terrors %d, refusals %d\t%s\tdevice %s\n",
