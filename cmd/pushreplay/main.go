@@ -21,8 +21,7 @@
 // A recording contains the decisions of the server. If this version decides
 // differently, pushreplay reports the difference and exits with status 1. If
 // pushreplay cannot read a line, it prints all decisions before that line and
-// exits with status 2. With -trouble, the status is also 2 if the recording has
-// no events.
+// exits with status 2. With -trouble, the status is also 2 if the file is empty.
 package main
 
 import (
@@ -179,7 +178,8 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 	if o.since.isSet && o.until.isSet && o.until.ms <= o.since.ms {
 		warnf(stderr, "-until is not after -since, so no event is shown")
 	}
-	if o.trouble && !show.started && err == nil {
+	// The recording of an idle server is not empty: it has a config line.
+	if o.trouble && read.Empty() {
 		return 2, errors.New("the recording has no events, so nothing was checked")
 	}
 	if r.Differences() > 0 {

@@ -539,11 +539,29 @@ func TestIncompleteRecording(t *testing.T) {
 // TestTroubleWithoutEvents checks that an empty recording does not pass as the
 // successful trial of an upgrade.
 func TestTroubleWithoutEvents(t *testing.T) {
-	for _, recording := range []string{"", "\n", `{"type":"config","host":"example.com"}`} {
+	for _, recording := range []string{"", "\n"} {
 		status, _, stderr := command(t, recording, "-trouble")
 		assert.Equal(t, 2, status, recording)
 		assert.Contains(t, stderr, "has no events", recording)
 	}
+	// A nightly check of an idle server must not fail.
+	status, out, stderr := command(t, `{"type":"config","host":"example.com"}`, "-trouble")
+	assert.Zero(t, status)
+	assert.Empty(t, stderr)
+	assert.Contains(t, out, "0 events")
+}
+
+func TestRepeatedFlag(t *testing.T) {
+	args := []string{"-device", "n1", "-summary", "-device", "n2"}
+	status, _, stderr := command(t, story, args...)
+	assert.Zero(t, status)
+	assert.Empty(t, stderr, "in a script")
+
+	var terminal strings.Builder
+	fs := new(options).flags(&terminal)
+	require.NoError(t, fs.Parse(args))
+	reportRepeated(fs, args, &terminal)
+	assert.Contains(t, terminal.String(), "only the last -device")
 }
 
 // TestFlags tests values of each flag. Some are valid, and others are refused
@@ -603,7 +621,6 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		{[]string{"-format", "json", "-summary"}, "-summary has no effect with -format json", 0},
 		{[]string{"-why", "m1", "-since", "1s"}, "-since has no effect with -why", 0},
 		{[]string{"-policy", "SkipPlain=true", "-trouble"}, "-trouble has no effect with -policy", 0},
-		{[]string{"-device", "n1", "-summary", "-device", "n2"}, "only the last -device", 0},
 		{[]string{"recording.jsonl", "-summary"}, "no such file", 2},
 		{[]string{"--", "-summary"}, "write flags before the names of files", 2},
 		{[]string{"-since", "10s", "-until", "5s"}, "-until is not after -since", 0},

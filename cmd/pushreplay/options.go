@@ -13,6 +13,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/setting"
+	"github.com/xmpp-push/push/internal/textfile"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -94,10 +95,9 @@ func (o *options) prepare() error {
 
 // reportUnused warns of the flags that have no effect.
 func (o *options) reportUnused(fs *flag.FlagSet, args []string, stderr io.Writer) {
-	for _, name := range setting.Repeated(fs, args) {
-		if name != "policy" {
-			warnf(stderr, "only the last -%s has an effect", name)
-		}
+	// A script may repeat a flag to override its own default.
+	if textfile.IsTerminal(stderr) {
+		reportRepeated(fs, args, stderr)
 	}
 	if !slices.Contains([]string{"auto", "always", "never"}, o.color) {
 		warnf(stderr, "-color %q has no effect: it can be auto, always or never", o.color)
@@ -108,6 +108,15 @@ func (o *options) reportUnused(fs *flag.FlagSet, args []string, stderr io.Writer
 			warnf(stderr, "-%s has no effect with -%s", f.Name, mode)
 		}
 	})
+}
+
+// reportRepeated warns of the flags that args gives several values.
+func reportRepeated(fs *flag.FlagSet, args []string, stderr io.Writer) {
+	for _, name := range setting.Repeated(fs, args) {
+		if name != "policy" {
+			warnf(stderr, "only the last -%s has an effect", name)
+		}
+	}
 }
 
 // mode returns the flag that determines the kind of output, and all flags that
