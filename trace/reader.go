@@ -915,7 +915,7 @@ func (v *objectReader) next() error {
 		return io.EOF
 	case errors.Is(err, errTooLong) || len(raw) > MaxLine:
 		return &Error{v.count, errTooLong}
-	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+	case isCutOff(err):
 		return &Error{v.count, errors.New("incomplete: the data ends in the middle of an object")}
 	case err != nil:
 		return &Error{v.count, withoutText(err)}
@@ -925,6 +925,16 @@ func (v *objectReader) next() error {
 	}
 	v.objects.WriteByte('\n')
 	return nil
+}
+
+// isCutOff reports whether an error of a json.Decoder means that its input has
+// ended. Since Go 1.27, an end between the elements of an array is a
+// SyntaxError (Decoder.More in encoding/json/v2_stream.go).
+func isCutOff(err error) bool {
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+		return syntax.Error() == "unexpected end of JSON input"
+	}
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 // withoutText replaces a JSON syntax error by one that contains the position

@@ -489,3 +489,21 @@ func TestOpenChatOfOlderRecordings(t *testing.T) {
 		assert.Equal(t, open, rec.Event.(push.Offline).Stanza.Open, config)
 	}
 }
+
+// TestCutOffArray cuts an array after each byte. The errors of package json
+// depend on the position, and on the version of Go.
+func TestCutOffArray(t *testing.T) {
+	const whole = `[ {"type":"config"} , {"at":10,"type":"account-removed","user":"a@b"} ]`
+	readAll := func(text string) (err error) {
+		r := trace.NewReader(strings.NewReader(text))
+		for err == nil {
+			_, err = r.Next()
+		}
+		return err
+	}
+	for n := 1; n < len(whole); n++ {
+		assert.ErrorContains(t, readAll(whole[:n]), "incomplete", whole[:n])
+	}
+	assert.Equal(t, io.EOF, readAll(whole))
+	assert.ErrorContains(t, readAll(`[{"type":"config"},x`), "invalid JSON")
+}
