@@ -627,7 +627,7 @@ func TestServiceNotAllowed(t *testing.T) {
 		page := s.says("account?jid=" + romeo)
 		assert.Contains(t, page, "This server does not allow push.example.net")
 		assert.Contains(t, page, "refused 2 times")
-		assert.Contains(t, page, "None. No app of this user")
+		assert.Contains(t, page, "None. Either no app of this user")
 
 		page = s.says("account?jid=" + juliet)
 		assert.Contains(t, page, "phone: service not allowed")

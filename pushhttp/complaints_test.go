@@ -235,6 +235,26 @@ func TestComplaintReinstalled(t *testing.T) {
 	})
 }
 
+func TestComplaintReinstalledBesideTablet(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("iPad", "a").Close()
+		s.login("iPhone.a1", "b").Close()
+		s.login("iPhone.b2", "c").Close()
+		page := s.write()
+		s.shows(page, "3 devices use the same push service", "on each phone and tablet")
+		s.lacks(page, "switch off the older device")
+	})
+}
+
+// TestComplaintPurged looks up a user whose purged phone is no longer in the
+// history, as after a restart.
+func TestComplaintPurged(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("desktop", "")
+		s.shows(userPage, "or the devices were removed later, for example by a purge")
+	})
+}
+
 func TestComplaintTooManyAlerts(t *testing.T) {
 	const fromRoom = `type="groupchat" from="ball@rooms.example.net/Tybalt"`
 	onStage(t, push.Config{}, func(s *stage) {

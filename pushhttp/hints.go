@@ -73,10 +73,24 @@ func (a *accountInfo) explainReinstall(f *delivery) sentence {
 	if newer == nil || !f.of.deliveryTo(newer.Key).hasAlerted() {
 		return nil
 	}
+	devices := pageURL("account", "jid", a.jid) + "#devices"
+	alerted := 0
+	for _, other := range f.of.deliveries {
+		if other.hasAlerted() && other.key.Service == f.key.Service {
+			alerted++
+		}
+	}
+	// The oldest of three devices can be a tablet that is seldom used.
+	if alerted > 2 {
+		return phrase("%v use the same push service. If the user has reinstalled the app, two of "+
+			"them may be one phone, but this server cannot tell which. Ask the user to open the "+
+			"app on each phone and tablet. Then switch off the device that has not connected.",
+			link{plural(alerted, "device"), devices})
+	}
 	name := a.names.of(f.key)
 	return phrase("%v and %v use the same push service. If the user has reinstalled the app, "+
 		"they may be one phone. In that case, switch off the older device, %v.",
-		name, a.names.of(newer.Key), link{name, pageURL("account", "jid", a.jid) + "#devices"})
+		name, a.names.of(newer.Key), link{name, devices})
 }
 
 // successor returns a working registration that may have replaced r on the same
