@@ -5,9 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"runtime/debug"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/xmpp-push/push"
 )
@@ -35,32 +38,57 @@ func Keeper(t *testing.T, newKeeper func(t *testing.T) push.Keeper) {
 		{"Keep may be called during the iteration", keptMeanwhile},
 		{"the iteration can stop early", keptStopped},
 		{"state is not shared with the caller", keptIsCopied},
+		{"a returned state does not change later", keptStays},
 		{"a call whose context is done does all or nothing", keptContextDone},
 		{"simultaneous calls", keptTogether},
 		{"removing an account deletes its state", keptRemoved},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			c.test(&keeperTest{
-				T: t, Keeper: newKeeper(t), suffix: fmt.Sprintf("-%x@example.com", rand.Uint64()),
-			})
+			k := &keeperTest{
+				TB: t, Keeper: newKeeper(t), suffix: fmt.Sprintf("-%x@example.com", rand.Uint64()),
+			}
+			k.run(c.test)
 		})
 	}
 }
 
+// copyAdvice is the remedy if Kept returns memory of its database.
+const copyAdvice = "Kept must copy each state, for example with bytes.Clone"
+
 // keeperTest is one subtest.
 type keeperTest struct {
-	*testing.T
+	testing.TB
 	push.Keeper
-	suffix string
+	suffix  string
+	slowest time.Duration // the longest call of the method keep so far
+}
+
+// run runs the subtest, and reports an access to protected memory as a failure.
+// A database such as bbolt returns bytes of a file that it has mapped for
+// reading, so that access would end the process.
+func (t *keeperTest) run(test func(*keeperTest)) {
+	debug.SetPanicOnFault(true) // only for the subtest's goroutine
+	defer func() {
+		switch r := recover().(type) {
+		case nil:
+		case interface{ Addr() uintptr }:
+			t.Errorf("a state is in memory that is read-only or was released; %s", copyAdvice)
+		default:
+			panic(r)
+		}
+	}()
+	test(t)
 }
 
 func (t *keeperTest) account(name string) string { return name + t.suffix }
 
 func (t *keeperTest) keep(name string, state []byte) {
 	t.Helper()
+	began := time.Now()
 	if err := t.Keep(context.Background(), t.account(name), state); err != nil {
 		t.Fatalf("Keep(%q, %d bytes): %v", t.account(name), len(state), err)
 	}
+	t.slowest = max(t.slowest, time.Since(began))
 }
 
 // own yields the name and the stored state of each of the subtest's accounts.
@@ -196,6 +224,8 @@ func keptMeanwhile(t *keeperTest) {
 	}
 	seen := 0
 	want := map[string][]byte{}
+	done := make(chan error, 1)
+	returned := true
 	for name := range t.own {
 		var state []byte
 		seen++
@@ -203,12 +233,52 @@ func keptMeanwhile(t *keeperTest) {
 			state = []byte("new")
 			want[name] = state
 		}
-		t.keep(name, state)
+		go func() { done <- t.Keep(context.Background(), t.account(name), state) }()
+		returned = t.awaitKeep(done, hangTime+20*t.slowest)
+		if !returned {
+			break
+		}
+	}
+	if !returned {
+		t.explainHang(done)
 	}
 	if seen != n {
 		t.Errorf("%d accounts came back, want %d", seen, n)
 	}
 	t.want(want)
+}
+
+// pageAdvice is the remedy if Kept blocks Keep.
+const pageAdvice = "Kept must not hold a transaction, lock or connection while it yields; " +
+	"read a page of states, end the transaction, and then yield them"
+
+// awaitKeep reports whether a Keep that was called during an iteration returns
+// within the limit.
+func (t *keeperTest) awaitKeep(done <-chan error, limit time.Duration) bool {
+	t.Helper()
+	select {
+	case err := <-done:
+		if err != nil {
+			t.Fatalf("Keep during the iteration: %v\n%s", err, pageAdvice)
+		}
+		return true
+	case <-time.After(limit):
+		return false
+	}
+}
+
+// explainHang ends the subtest after an iteration was stopped because a Keep
+// did not return. If the iteration has blocked that Keep, it now returns in its
+// usual time. If it returns later, the database has only stalled.
+func (t *keeperTest) explainHang(done <-chan error) {
+	t.Helper()
+	if t.awaitKeep(done, 250*time.Millisecond+4*t.slowest) {
+		t.Fatalf("Keep returned only when the iteration had ended\n%s", pageAdvice)
+	}
+	if !t.awaitKeep(done, maxWait) {
+		t.Fatalf("Keep does not return, even after the iteration has ended\n%s", pageAdvice)
+	}
+	t.Skip("the database has stalled; run the test again")
 }
 
 func keptStopped(t *keeperTest) {
@@ -232,6 +302,26 @@ func keptIsCopied(t *keeperTest) {
 		copy(state, "SPOIL")
 	}
 	t.want(map[string][]byte{"romeo": []byte("state")})
+}
+
+// keptStays stores enough to make a database use its pages again. A database
+// may return copies only of small values.
+func keptStays(t *keeperTest) {
+	const accounts, size = 50, 2048
+	keepAll := func(state []byte) {
+		for i := range accounts {
+			t.keep(fmt.Sprint("user", i), bytes.Clone(state))
+		}
+	}
+	first := bytes.Repeat([]byte("1"), size)
+	keepAll(first)
+	returned := maps.Collect(t.own)
+	keepAll(bytes.Repeat([]byte("2"), size))
+	for _, state := range returned {
+		if !bytes.Equal(state, first) {
+			t.Fatalf("a state that Kept had returned was changed by a later Keep; %s", copyAdvice)
+		}
+	}
 }
 
 func keptContextDone(t *keeperTest) {

@@ -38,6 +38,7 @@ var keeperFaults = map[string]string{
 	"a stopped iteration is not released":       "the iteration can stop early",
 	"the argument is not copied":                "state is not shared with the caller",
 	"the result is not copied":                  "state is not shared with the caller",
+	"large states share memory":                 "a returned state does not change later",
 	"a failed call changes the state":           "a call whose context is done does all or nothing",
 	"the context's error is replaced":           "a call whose context is done does all or nothing",
 	"Keep is not atomic":                        "simultaneous calls",
@@ -119,6 +120,8 @@ func (k *faultyKeeper) Keep(ctx context.Context, account string, state []byte) e
 	case ok && k.is("the first state is never replaced"):
 	case ok && k.is("states are appended"):
 		k.states[account] = append(k.states[account], state...)
+	case len(state) > 1024 && k.is("large states share memory"):
+		k.states[account] = append(k.states[account][:0], state...)
 	case k.is("the argument is not copied"):
 		k.states[account] = state
 	case k.is("invalid UTF-8 is replaced"):
@@ -144,7 +147,9 @@ func (k *faultyKeeper) Kept(ctx context.Context) iter.Seq2[push.Kept, error] {
 		all := maps.Clone(k.states)
 		if !k.is("the result is not copied") {
 			for a, s := range all {
-				all[a] = bytes.Clone(s)
+				if len(s) <= 1024 || !k.is("large states share memory") {
+					all[a] = bytes.Clone(s)
+				}
 			}
 		}
 		if k.is("Kept deletes the states") {

@@ -28,6 +28,9 @@ const (
 const (
 	// maxWait limits how long a test waits for an expected result.
 	maxWait = 20 * time.Second
+	// hangTime is how long a test waits for a call that a common mistake blocks
+	// forever. The test adds a multiple of the time that other calls took.
+	hangTime = 5 * time.Second
 	// silenceTime is how long a test waits for something that must not happen.
 	silenceTime = 30 * time.Millisecond
 )
@@ -44,6 +47,10 @@ const (
 // sent them. The returned stanzas have no namespace declaration, because the
 // stream has already declared the namespace. It is safe to call service from
 // several goroutines at once.
+//
+// A call of service can return no stanza, or the replies to the IQs of other
+// calls. So deliver all stanzas as your server does when it reads them from the
+// network, and do not hand them to the call of Publish that has sent the IQ.
 //
 // If a reply comes from a wrong address, a push.Publisher may ignore the reply,
 // or return an error that means that there was no reply. Run the tests with
@@ -502,10 +509,7 @@ func publishMany(p *publisherTest) {
 		}
 		return held
 	})
-	results := make([]error, n)
-	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
-	defer cancel()
-	atOnce(n, func(i int) { results[i] = <-p.start(ctx, testNotification(fmt.Sprint("n", i))) })
+	results := p.publishAtOnce(n)
 	want := make(map[string]push.Reply)
 	got := p.sent()
 	for i, iq := range got {
@@ -518,12 +522,42 @@ func publishMany(p *publisherTest) {
 	if len(got) != n || len(want) != n {
 		p.Fatalf("%d publishes at once sent %d IQs to %d nodes", n, len(got), len(want))
 	}
+	var wrong []string
 	for i, err := range results {
 		w := want[fmt.Sprint("n", i)]
 		if r := push.ReplyOf(err); r != w {
-			p.Errorf("publish %d of %d at once: %v, which means %+v, want %+v", i, n, err, r, w)
+			wrong = append(wrong, fmt.Sprintf("%v, which means %+v, want %+v", err, r, w))
 		}
 	}
+	if len(wrong) > 0 {
+		p.Errorf("%d of %d publishes at once did not get their own reply. The last call of "+
+			"service has returned the replies to all IQs; deliver each to the Publish that "+
+			"waits for its ID.\nOne Publish returned %s", len(wrong), n, wrong[0])
+	}
+}
+
+// publishAtOnce publishes to the nodes n0, n1 and so on, and returns the n
+// results. The service must send all replies together. So if one publish
+// returns and no second one follows, publishAtOnce gives up early.
+func (p *publisherTest) publishAtOnce(n int) []error {
+	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
+	defer cancel()
+	began := time.Now()
+	returned := make(chan struct{}, n)
+	go func() {
+		<-returned
+		select {
+		case <-returned:
+		case <-time.After(hangTime + 4*time.Since(began)):
+			cancel()
+		}
+	}()
+	results := make([]error, n)
+	atOnce(n, func(i int) {
+		results[i] = <-p.start(ctx, testNotification(fmt.Sprint("n", i)))
+		returned <- struct{}{}
+	})
+	return results
 }
 
 func publishLeaks(p *publisherTest) {

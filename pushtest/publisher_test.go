@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
@@ -102,7 +103,10 @@ func (p *publisher) Publish(ctx context.Context, n *push.Notification) error {
 		iq = []byte(strings.Replace(string(iq), ` type="submit"`, "", 1))
 	}
 	for _, reply := range p.service(iq) {
-		p.receive(reply)
+		isOwn := strings.Contains(string(reply), id)
+		if isOwn || p.mistake != "the replies of other calls are dropped" {
+			p.receive(reply)
+		}
 	}
 	switch p.mistake {
 	case "Publish does not wait for the reply":
@@ -164,6 +168,36 @@ func TestPublisherFindsMistakes(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestPublisherNamesDroppedReplies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const mistake = "the replies of other calls are dropped"
+		began := time.Now()
+		got := failing(t, func(t testing.TB) {
+			Publisher(t, func(_ testing.TB, service func([]byte) [][]byte) push.Publisher {
+				return &publisher{service: service, mistake: mistake, open: map[string]chan error{}}
+			})
+		})
+		assert.Regexp(t, `^31 of 32 .* replies to all IQs.*\n.*$`, got)
+		assert.Less(t, time.Since(began), 6*time.Second)
+	})
+}
+
+// TestSlowPublisher delivers the replies one by one, which takes much longer
+// than hangTime.
+func TestSlowPublisher(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := &publisher{open: map[string]chan error{}}
+		test := &publisherTest{TB: t, Publisher: slow}
+		slow.service = func(iq []byte) [][]byte {
+			for i, reply := range test.serve(iq) {
+				time.AfterFunc(time.Duration(i+1)*time.Second/2, func() { slow.receive(reply) })
+			}
+			return nil
+		}
+		publishMany(test)
+	})
 }
 
 // messenger is a push.Publisher for Push 2.0 as a host might write it. It is
@@ -263,6 +297,7 @@ func (f *failures) note(s string) {
 
 func (f *failures) Helper()                         {}
 func (f *failures) Log(...any)                      {}
+func (f *failures) Skip(...any)                     { runtime.Goexit() }
 func (f *failures) Error(args ...any)               { f.note(fmt.Sprint(args...)) }
 func (f *failures) Errorf(form string, args ...any) { f.note(fmt.Sprintf(form, args...)) }
 func (f *failures) Fatal(args ...any)               { f.Error(args...); runtime.Goexit() }
