@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -361,4 +362,20 @@ func TestMoveToFailingStore(t *testing.T) {
 		require.ErrorContains(t, err, "poisoned")
 		require.Len(t, mustList(t, s, account(0)), 1)
 	})
+}
+
+// TestOlderImportRecord reads the record of an import that has two numbers.
+func TestOlderImportRecord(t *testing.T) {
+	d := newSQLite(t)
+	s := d.open(t, nil)
+	imported := push.Registration{Account: account(0), Enabled: time.Unix(0, 5)}
+	require.NoError(t, s.Import(ctx, []push.Registration{imported}))
+	mustEnable(t, s, push.Registration{Account: account(1), Enabled: time.Unix(0, 9)}, 0)
+	kept := strings.TrimSuffix(d.table(), "registrations") + "kept"
+	_, err := d.handle(t).Exec("UPDATE "+kept+" SET state = $1", []byte("5 5"))
+	require.NoError(t, err)
+	_, err = s.Purge(ctx, sqlstore.Filter{Before: time.Now().Add(-time.Hour)})
+	require.NoError(t, err)
+	require.Len(t, mustList(t, s, account(0)), 1)
+	require.Empty(t, mustList(t, s, account(1)))
 }

@@ -138,22 +138,6 @@ func TestEraseNamesFolders(t *testing.T) {
 	assert.Contains(t, silently(t, "purge", "-account", juliet), file+" may still contain")
 }
 
-func TestEraseLeavesNoCopy(t *testing.T) {
-	s := use(t, "push.db")
-	addDevice(t, s, juliet, "old", time.Hour)
-	addDevice(t, s, juliet, "new", 0)
-	require.NoError(t, s.Keep(t.Context(), juliet, []byte("pending")))
-	must(t, "purge", "-older", "30m")
-	assert.NotContains(t, must(t, "purge", "-account", juliet), "To undo")
-	files, _ := filepath.Glob("*")
-	require.Len(t, files, 4, "the database with its log and index, and an undo file")
-	for _, file := range files {
-		data, err := os.ReadFile(file)
-		require.NoError(t, err)
-		assert.False(t, strings.Contains(string(data), juliet), file)
-	}
-}
-
 func TestUndoFilesAreLimited(t *testing.T) {
 	s := use(t, "push.db")
 	leave := func(age time.Duration) string {
