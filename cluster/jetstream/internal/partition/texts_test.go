@@ -16,7 +16,9 @@ func TestSnapshotDropsEarlierTexts(t *testing.T) {
 	for _, includeBody := range []bool{false, true} {
 		s := newStory(t)
 		s.policy.IncludeBody = includeBody
-		room := wishes.Room{Room: "verona@rooms.example.net", Allow: wishes.RoomMentioned, Nick: "Jule"}
+		room := wishes.Room{
+			Room: "verona@rooms.example.net", Allow: wishes.RoomMentioned, Nick: "Jule",
+		}
 		s.happens(nodeB, push.PushEnable{
 			Session: julietsPhone, Key: push.Key{Service: "push.example.net"},
 			Wishes: &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{room}},
