@@ -23,7 +23,6 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
-	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -206,12 +205,9 @@ func TestServicesAllocs(t *testing.T) {
 	_ = e.Close(ended)
 }
 
-// TestSecrets checks that no output of a busy Engine contains secrets of
-// registrations or texts of messages.
-func TestSecrets(t *testing.T) {
-	if testing.Short() || testenv.Race {
-		t.Skip("searches every message that is sent or logged")
-	}
+// checkBusyEngine is a part of TestSecrets. It checks that no output of a busy
+// Engine contains secrets of registrations or texts of messages.
+func checkBusyEngine(t *testing.T) {
 	const secret, text = "tiger-lily-42", "parting is such sweet sorrow"
 	keys := newWebKeys(t)
 	encrypting := &wishes.Wishes{

@@ -20,6 +20,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/configtest"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/metrics/internal/watchtest"
 )
 
@@ -119,6 +120,38 @@ func TestTelemetry(t *testing.T) {
 			assert.NotContains(t, fmt.Sprint(s.Name(), s.Attributes()), "@")
 		}
 		require.NoError(t, e.Close(t.Context()))
+	})
+}
+
+// TestSecrets checks that metrics and spans contain no private data.
+func TestSecrets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reader := sdkmetric.NewManualReader()
+		meters := sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))
+		spans := tracetest.NewSpanRecorder()
+		tracers := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
+		tel, err := New(Config{
+			Meter: meters.Meter("push"), Tracer: tracers.Tracer("push"),
+			Services: []string{"push.example.net"},
+		})
+		require.NoError(t, err)
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: tel.Observer(), Publisher: double.Quoting,
+			Policy: push.Policy{IncludeSender: true, IncludeBody: true},
+		})
+		require.NoError(t, err)
+		defer e.Close(t.Context())
+		tel.Watch(e)
+		double.RaiseMarked(t, e)
+
+		var got metricdata.ResourceMetrics
+		require.NoError(t, reader.Collect(t.Context(), &got))
+		for _, output := range []any{got, tracetest.SpanStubsFromReadOnlySpans(spans.Ended())} {
+			text, err := json.Marshal(output)
+			require.NoError(t, err)
+			assert.Contains(t, string(text), "push.example.net")
+			assert.Empty(t, double.Marks(string(text)))
+		}
 	})
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
 	"github.com/xmpp-push/push/internal/test/configtest"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/metrics/internal/watchtest"
 	"github.com/xmpp-push/push/pushhttp"
@@ -539,4 +540,26 @@ push_cluster_takeover_seconds 1.5
 `), "push_cluster_partitions", "push_cluster_lag_messages", "push_cluster_takeovers_total",
 			"push_cluster_takeover_seconds"))
 	assert.Equal(t, 6, testutil.CollectAndCount(m, "push_cluster_events_total"))
+}
+
+// TestSecrets checks that the metrics contain no private data.
+func TestSecrets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := New(Config{Services: []string{"push.example.net"}})
+		e, err := push.New(push.Config{
+			Host: "example.com", Observer: m.Observer(), Publisher: double.Quoting,
+			Policy: push.Policy{IncludeSender: true, IncludeBody: true},
+		})
+		require.NoError(t, err)
+		defer e.Close(t.Context())
+		m.Watch(e)
+		double.RaiseMarked(t, e)
+
+		reg := prometheus.NewPedanticRegistry()
+		require.NoError(t, reg.Register(m))
+		all, err := reg.Gather()
+		require.NoError(t, err)
+		assert.Contains(t, fmt.Sprint(all), "push.example.net")
+		assert.Empty(t, double.Marks(fmt.Sprint(all)))
+	})
 }
