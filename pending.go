@@ -452,23 +452,31 @@ type worth uint8
 const (
 	worthTransient     worth = iota // a chat state or the like
 	worthOlderOccupant              // its occupant has written again
-	worthOlderInRoom                // another occupant has written since
+	worthOlderInRoom                // keptOccupants others have written since
 	worthOlderInChat                // its sender has written again
 	worthLastInRoom
 	worthLastInChat
 	worthCall // a call only rings if the notification includes it
 )
 
+// keptOccupants is the number of a room's latest writers who are preferred to
+// the older texts of a direct chat. With only one, somebody could displace an
+// occupant by writing once in the room, and often to the user.
+const keptOccupants = 2
+
 // worthOf returns the worth of st, given the stanzas that follow it.
 func worthOf(st *Stanza, later []*carriedStanza) worth {
-	var senderFollows, roomFollows bool
+	senderFollows := false
+	laterInRoom := 0
 	for _, c := range later {
 		o := &c.Stanza
 		if o.Class != st.Class || addr.Bare(o.From) != addr.Bare(st.From) {
 			continue
 		}
 		senderFollows = senderFollows || o.sender() == st.sender()
-		roomFollows = roomFollows || o.Type == st.Type
+		if o.Type == st.Type {
+			laterInRoom++
+		}
 	}
 	isPublic := st.Type == MessageGroupchat
 	inRoom := (isPublic || st.isPrivate()) && st.Content != ContentCallEnd
@@ -479,7 +487,7 @@ func worthOf(st *Stanza, later []*carriedStanza) worth {
 		return worthCall
 	case inRoom && senderFollows:
 		return worthOlderOccupant
-	case inRoom && roomFollows:
+	case inRoom && laterInRoom >= keptOccupants:
 		return worthOlderInRoom
 	case senderFollows:
 		return worthOlderInChat

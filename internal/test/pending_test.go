@@ -337,6 +337,7 @@ func TestCarriedFromRoom(t *testing.T) {
 		"A12345678":  "A2345678",
 		"abcdefgh1":  "abcdefgh",
 		"1aaaaaaaa":  "1aaaaaaa",
+		"123aaaaaaa": "23aaaaaa",
 		"122222222":  "12222222",
 		"112......":  "112.....",
 	} {
