@@ -326,9 +326,6 @@ func (s *strictChecker) check(ev Event, d *Decision) mistakes {
 	c.checkFields()
 	stanzas := stanzasOf(ev)
 	c.checkReason(d.Reason)
-	if d.Detail == slipClass || d.Detail == slipNoStanzas { // other slips have their own checks
-		c.report("incomplete", "%s", d.Detail)
-	}
 	if c.session != nil {
 		c.session.update(ev, d.Reason, len(stanzas) > 0)
 	}

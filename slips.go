@@ -9,7 +9,8 @@ import (
 
 // This file finds slips in an event that can keep a device silent. They become
 // Decision.Detail. Unlike the checks of Config.Strict, these checks remember
-// nothing, and cost so little that they always run.
+// nothing, and cost so little that they always run. A correct host can cause
+// some of them, such as an empty AckDelayed. So a slip alone is never an error.
 
 const (
 	slipAccount = "the account is not a bare JID in lower case; a device is only found " +

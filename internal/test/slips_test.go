@@ -153,17 +153,23 @@ func checkSlip(t *testing.T, events []Event, class, detail string) {
 	assert.Equal(t, 1, strings.Count(log.String(), detail), log.String())
 }
 
-// TestStrictSlips checks that Strict accepts an operator's PushEnable, and says
-// what the other events lack.
+// TestStrictSlips checks that Strict accepts events that a correct host can
+// raise, even if the Decision names a possible slip. Host.Close of package
+// pushhost and pushtest.Integration would fail for each entry of Misuses.
 func TestStrictSlips(t *testing.T) {
 	e := newEngine(t, Config{Publisher: accept, Strict: true})
 	defer e.Close(t.Context())
 	handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone},
 		SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone})
-	_, err := e.Handle(t.Context(), AckDelayed{Session: phoneSession})
-	assert.ErrorContains(t, err, "no Stanzas")
-	_, err = e.Handle(t.Context(), Offline{Account: juliet, Stanza: Stanza{ID: "1", Body: "Hi"}})
-	assert.ErrorContains(t, err, "ClassImportant")
+	assert.Contains(t, handle(t, e, AckDelayed{Session: phoneSession}).Detail, "no Stanzas")
+	for name, st := range map[string]Stanza{
+		"chat state":      {ID: "1"},
+		"lowered message": {ID: "2", Body: "Hi", Content: ContentText},
+	} {
+		d := handle(t, e, Offline{Account: juliet, Stanza: st})
+		assert.Contains(t, d.Detail, "ClassImportant", name)
+	}
+	assert.Empty(t, e.Misuses())
 }
 
 // A slow Store changes the order of the Decisions. That is no slip of the host.
