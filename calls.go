@@ -150,14 +150,22 @@ func (a *Account) anyCallEntry(st *Stanza, match func(recentStanza) bool) bool {
 	if c == nil {
 		return false
 	}
-	chat := a.shortHash(st.sender())
+	callers := a.callerHashes(st)
 	matches := func(id string) bool {
 		h := a.shortHash(id)
 		return h != 0 && slices.ContainsFunc(a.recent, func(n recentStanza) bool {
-			return n.isCall() && n.message == h && n.chat == chat && match(n)
+			return n.isCall() && n.message == h && slices.Contains(callers[:], n.chat) && match(n)
 		})
 	}
 	return matches(c.ID) || slices.ContainsFunc(c.OtherIDs, matches)
+}
+
+// callerHashes returns the values that the field chat can have in the entries
+// for calls of the sender of st. An occupant of a room is known by the full
+// JID. But only a message can show that it comes from an occupant (XEP-0045
+// §7.5). The IQs of the same call do not.
+func (a *Account) callerHashes(st *Stanza) [2]uint32 {
+	return [2]uint32{a.shortHash(st.sender()), a.shortHash(st.From)}
 }
 
 // isCall reports whether n is the entry of a call.
@@ -181,7 +189,7 @@ func (a *Account) endedCallEntries(st *Stanza) iter.Seq[*recentStanza] {
 		if !byUser && (action == CallAccept || action == CallProceed) {
 			return // the user has started the call, and the other person accepts it
 		}
-		callers := [2]uint32{a.shortHash(st.sender())}
+		callers := a.callerHashes(st)
 		if byUser { // only an occupant of a room is known by the full JID
 			callers = [2]uint32{a.shortHash(addr.Bare(st.To)), a.shortHash(st.To)}
 		}
