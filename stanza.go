@@ -760,9 +760,10 @@ type Self struct {
 //     count if it has <noping/>. If it has <active/>, it counts only if
 //     u.Active is set.
 //   - by the user's nickname in the text, unless u.NoText is set. It must be a
-//     whole word in any letter case, except in languages that use no spaces or
-//     attach particles to names. Mentions ignores quoted lines, links,
-//     addresses, and the text after the first 2048 bytes.
+//     whole word in any letter case, except in scripts without spaces. It can
+//     have one of a few common affixes, as in the Finnish "Mikalle". Mentions
+//     ignores quoted lines, links, addresses, and the text after the first 2048
+//     bytes.
 //
 // If u is nil, Mentions returns false.
 func (st *Stanza) Mentions(u *Self) bool {

@@ -18,8 +18,8 @@ const (
 	maxWord = 256
 )
 
-// Has reports whether text contains the name word, alone or with what a
-// language attaches to names. It ignores quoted lines, links and addresses.
+// Has reports whether text contains the name word as a separate word, or with
+// one of a few affixes. It ignores quoted lines, links and addresses.
 func Has(text, word string) bool {
 	word = strings.TrimSpace(word)
 	if word == "" || len(word) > maxWord {
@@ -34,78 +34,96 @@ func Has(text, word string) bool {
 		if strings.HasPrefix(line, ">") { // XEP-0393 §6.1.3
 			continue
 		}
-		before := rune(-1)
 		for i, r := range line {
-			if sameFold(r, first) && canBeginName(before, r) && isWordAt(line, i, word) {
+			if sameFold(r, first) && isWordAt(line, i, word) {
 				return true
 			}
-			before = r
 		}
 	}
 	return false
 }
 
-// isWordAt reports whether line contains word at the index start. The word must
-// end there or have an ending, and must not be part of a link.
+// isWordAt reports whether line contains word at the index start. Together with
+// its affixes, it must be a separate word, and must not be part of a link.
 func isWordAt(line string, start int, word string) bool {
+	from := start
+	if !isBoundaryAt(line, start) {
+		from -= prefixSize(line[:start], word)
+		if from == start || !isBoundaryAt(line, from) {
+			return false
+		}
+	}
 	size := foldedPrefix(line[start:], word)
 	if size == 0 {
 		return false
 	}
 	end := start + size
-	last, _ := utf8.DecodeLastRuneInString(word)
-	after, _ := utf8.DecodeRuneInString(line[end:])
-	ends := canEndName(last, after) || hasEnding(line[start:end], line[end:])
-	return ends && !inLink(line, start, end)
+	ends := isBoundaryAt(line, end) || hasEnding(line[start:end], line[end:])
+	return ends && !inLink(line, from, end)
 }
 
-// canBeginName reports whether a name can begin between a and b. Japanese and
-// Korean need no space before a name, and Semitic languages attach prefixes.
-func canBeginName(a, b rune) bool {
-	return isBoundary(a, b) || a == 'ー' || unicode.Is(unicode.Katakana, b) ||
-		unicode.In(a, unicode.Katakana, unicode.Hangul, unicode.Arabic, unicode.Hebrew,
-			unicode.Ethiopic)
-}
+// These are the affixes that a name can have. The lists are short, because many
+// ordinary words contain a name: "Market" is no mention of Mark. Conversations
+// (generateNickHighlightPattern) and Gajim (message_needs_highlight) accept no
+// affixes at all.
+var (
+	// prefixes are "to" and "and" in Arabic and Hebrew.
+	prefixes = []string{"\u0644", "\u0648", "\u05dc", "\u05d5"}
+	// caseEndings are Finnish, Hungarian, Polish, Czech and Russian.
+	caseEndings = strings.Fields(`
+		lle lla llä lta ltä sta stä ssa ssä ille illa illä ilta iltä ista istä
+		nak nek val vel hoz hez höz nál nél tól től ról ről ért
+		owi ovi
+		а у е ом`)
+	// particles are Korean, Japanese, Tamil and Bengali. Those in Hiragana need
+	// no entry; see isBoundary.
+	particles = strings.Fields(`
+		야 아 이 가 은 는 을 를 이가 이는 에게 한테
+		チャン クン
+		க்கு ுக்கு வுக்கு
+		ের কে`)
+	// honorifics are Korean. Any particle can follow them.
+	honorifics = []string{"님", "씨"}
+)
 
-// canEndName reports whether a name can end between a and b. Arabic and Hebrew
-// attach no endings to names, and many of their words begin like a name.
-func canEndName(a, b rune) bool {
-	if unicode.In(b, unicode.Arabic, unicode.Hebrew) {
-		return isBoundary(a, b)
+// These are the fewest characters of a name with an affix. A shorter name would
+// too often form another word.
+const (
+	minForParticle   = 2
+	minForPrefix     = 3
+	minForCaseEnding = 4
+)
+
+// prefixSize returns the length of the prefix of name with which the text
+// before it ends, or 0.
+func prefixSize(before, name string) int {
+	for _, p := range prefixes {
+		if strings.HasSuffix(before, p) && utf8.RuneCountInString(name) >= minForPrefix {
+			return len(p)
+		}
 	}
-	return isBoundary(a, b) || isCaseless(a) || isCaseless(b)
+	return 0
 }
 
-// isCaseless reports whether r is a letter of a script without upper and lower
-// case. Most such scripts have no spaces, as in Japanese, or their languages
-// attach particles to names, as Korean, Tamil and Arabic do.
-func isCaseless(r rune) bool {
-	return r >= utf8.RuneSelf && unicode.In(r, unicode.Lo, unicode.Lm)
-}
-
-// latinEndings are endings of names in Finnish, Hungarian, Polish and Czech.
-// Others would make "Market" a mention of Mark, and "Julian" one of Julia.
-// Conversations (generateNickHighlightPattern) and Gajim
-// (message_needs_highlight) accept none at all.
-var latinEndings = strings.Fields(`
-	lle lla llä lta ltä sta stä ssa ssä ille illa illä ilta iltä ista istä
-	nak nek val vel hoz hez höz nál nél tól től ról ről ért
-	owi ovi`)
-
-// hasEnding reports whether rest can begin with a grammatical ending of name,
-// as in the Finnish "Mikalle" or the Hungarian "Péternek". Many ordinary words
-// begin like a name, so the name must be capitalised and not too short.
+// hasEnding reports whether rest begins with an ending of name, as in the
+// Finnish "Mikalle". A name with a case ending must be capitalised.
 func hasEnding(name, rest string) bool {
-	const minName, maxEnding = 4, 4 // in characters
-	first, _ := utf8.DecodeRuneInString(name)
-	if !unicode.IsUpper(first) || utf8.RuneCountInString(name) < minName {
+	length := utf8.RuneCountInString(name)
+	if length < minForParticle {
 		return false
 	}
-	ending := strings.TrimSuffix(rest, strings.TrimLeftFunc(rest, unicode.IsLower))
-	if unicode.Is(unicode.Latin, first) {
-		return slices.Contains(latinEndings, ending)
+	follows := func(ending string) bool { return strings.HasPrefix(rest, ending) }
+	endsWord := func(ending string) bool {
+		return follows(ending) && isBoundaryAt(rest, len(ending))
 	}
-	return ending != "" && utf8.RuneCountInString(ending) <= maxEnding
+	if next, _ := utf8.DecodeRuneInString(rest); isCaseless(next) || unicode.IsMark(next) {
+		return slices.ContainsFunc(honorifics, follows) || slices.ContainsFunc(particles, endsWord)
+	}
+	first, _ := utf8.DecodeRuneInString(name)
+	if !unicode.IsUpper(first) || length < minForCaseEnding {
+		return false
+	}
+	return slices.ContainsFunc(caseEndings, endsWord)
 }
 
 // mayContain is a quick check that returns false for most texts without r. It
@@ -150,6 +168,13 @@ func sameFold(a, b rune) bool {
 	return false
 }
 
+// isBoundaryAt reports whether a word can begin or end at the index i of s.
+func isBoundaryAt(s string, i int) bool {
+	before, _ := utf8.DecodeLastRuneInString(s[:i])
+	after, _ := utf8.DecodeRuneInString(s[i:])
+	return isBoundary(before, after)
+}
+
 // isBoundary reports whether a word can end between two adjacent characters a
 // and b. A word cannot end between two letters, unless their script is written
 // without spaces. This is a simplified form of Unicode Standard Annex 29.
@@ -176,6 +201,12 @@ func isUnspacedScript(r rune) bool {
 	return r >= 0x0e00 &&
 		unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Thai, unicode.Lao, unicode.Khmer,
 			unicode.Myanmar)
+}
+
+// isCaseless reports whether r is a letter of a script without upper and lower
+// case.
+func isCaseless(r rune) bool {
+	return r >= utf8.RuneSelf && unicode.In(r, unicode.Lo, unicode.Lm)
 }
 
 // inLink reports whether a part of a line belongs to a link or an address.
