@@ -137,6 +137,11 @@ const NSPush2 = "urn:xmpp:push2:0"
 // Config configures an Engine. Host and Publisher are required.
 type Config struct {
 	// Host is the server's domain in prepared form. Publishes are sent from it.
+	//
+	// If Host changes, the notifications in a [Keeper] stay unsent, except for
+	// accounts whose domain is the new Host. To send them, first run an Engine
+	// with the old Host, and raise no events. Close it when [Engine.Resumed]
+	// reports Done and [Engine.Waiting] returns nothing.
 	Host string
 	// Publisher sends notifications to push services.
 	Publisher Publisher

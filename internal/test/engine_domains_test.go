@@ -79,6 +79,27 @@ func TestDomainsShareKeeper(t *testing.T) {
 	}
 }
 
+// TestChangedHost follows the advice in the comment of Config.Host.
+func TestChangedHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := NewMemoryStore()
+		keepPending(t, store, accountsByHost{"example.com": {juliet}})
+		sentBy := func(host string) []string {
+			var svc double.Publisher
+			e, err := New(Config{Host: host, Store: store, Publisher: &svc})
+			require.NoError(t, err)
+			for !e.Resumed().Done || len(e.Waiting()) > 0 {
+				pass(time.Second)
+			}
+			require.NoError(t, e.Close(t.Context()))
+			return accounts(svc.Take())
+		}
+		assert.Empty(t, sentBy("xmpp.example.com"))
+		assert.Equal(t, []string{juliet}, sentBy("example.com"))
+		assert.Empty(t, snapshots(t, store))
+	})
+}
+
 // keepPending lets an Engine for each Host keep a notification for its accounts.
 func keepPending(t *testing.T, store Store, hosts accountsByHost) {
 	down := PublisherFunc(func(context.Context, *Notification) error { return ErrNotReached })
