@@ -720,8 +720,9 @@ func (e *Engine) reschedule(en *entry) {
 	}
 	if l := en.storeQueue; l != nil {
 		next = deadline.Earlier(next, deadline.Earlier(l.nextRead, l.nextWrite))
-		repeats := l.pausesReads() || l.writeFails > 0 && en.writeSlot != nil
-		if !l.isBusy() && !repeats {
+		repeatsRead := l.pausesReads() || l.readFails > 0 && en.inWakeReads
+		repeatsWrite := l.writeFails > 0 && en.writeSlot != nil
+		if !l.isBusy() && !repeatsRead && !repeatsWrite {
 			en.storeQueue = nil
 		}
 	}

@@ -288,7 +288,11 @@ func (e *Engine) startDueStoreCalls(en *entry, now time.Time) {
 	l := en.storeQueue
 	if !l.nextRead.IsZero() && !now.Before(l.nextRead) {
 		l.nextRead = time.Time{}
-		e.startRead(en)
+		if e.wakeNeedsRead(en) && !en.waitsForRead() {
+			e.readForWake(en)
+		} else {
+			e.startRead(en)
+		}
 	}
 	if !l.nextWrite.IsZero() && !now.Before(l.nextWrite) {
 		l.nextWrite = time.Time{}
@@ -415,6 +419,13 @@ func (e *Engine) readForWake(en *entry) {
 	})
 }
 
+// waitsForRead reports whether events or restored notifications wait for the
+// registrations. The account must have a storeQueue, and the shard's mu must be
+// held.
+func (en *entry) waitsForRead() bool {
+	return len(en.storeQueue.deferred) > 0 || en.restored && en.hasUnsent()
+}
+
 // readFailed schedules the next read, but only if events, wake-ups or restored
 // notifications cannot go on without it. The shard's mu must be held.
 func (e *Engine) readFailed(en *entry) {
@@ -435,7 +446,7 @@ func (e *Engine) readFailed(en *entry) {
 		}
 	}
 	forWake := l.readFails < limit && e.wakeNeedsRead(en)
-	isNeeded := len(l.deferred) > 0 || en.restored && en.hasUnsent() || forWake
+	isNeeded := en.waitsForRead() || forWake
 	if isNeeded && l.nextRead.IsZero() {
 		l.readFails++
 		l.nextRead = e.now().Add(retryIn(l.readFails))

@@ -752,3 +752,22 @@ func TestCloseSendsLongerWhileStoreFails(t *testing.T) {
 		}
 	}
 }
+
+// oneAtATime returns a Hook for a database with one connection, in which each
+// call of the given method takes d.
+func oneAtATime(d time.Duration, slowMethod string) double.Hook {
+	connection := make(chan struct{}, 1)
+	return func(ctx context.Context, method, _ string) error {
+		if method != slowMethod {
+			return nil
+		}
+		connection <- struct{}{}
+		defer func() { <-connection }()
+		select {
+		case <-time.After(d):
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}

@@ -623,3 +623,37 @@ func TestFailingStoreIsSpared(t *testing.T) {
 		_ = closeWithin(t, e, 0)
 	})
 }
+
+// The Store fails while the server restores its sessions. The repeated reads
+// for their wake-ups do not delay a message, and they come to an end.
+func TestRepeatedWakeReads(t *testing.T) {
+	const sessions = 500
+	for outage, tries := range map[time.Duration]int{2 * time.Second: 3, time.Hour: 5} {
+		synctest.Test(t, func(t *testing.T) {
+			var svc double.Publisher
+			var reads atomic.Int32
+			down := on()
+			time.AfterFunc(outage, func() { down.Store(false) })
+			store := &double.Store{
+				Store:  double.NewStore(oneAtATime(20*time.Millisecond, "List")),
+				Before: except(juliet, counting(&reads, "List", double.Failing(down))),
+			}
+			keep(t, store, juliet, phone)
+			policy := Policy{MaxResume: 3 * time.Hour, WakeBefore: time.Hour}
+			e := newEngine(t, Config{Publisher: &svc, Store: store, Policy: policy})
+			defer closeAtOnce(t, e)
+			for _, account := range users(sessions) {
+				handle(t, e, SessionRestored{
+					Session: SessionID{Account: account, ID: "s1"},
+					Bound:   phone, IsBound: true, Hibernated: true, Extended: true,
+				})
+			}
+			pass(4 * time.Second)
+			began := time.Now()
+			assert.True(t, new(handle(t, e, offline("m1"))).Notifies())
+			assert.Less(t, time.Since(began), time.Second)
+			pass(time.Minute)
+			assert.EqualValues(t, tries*sessions, reads.Load())
+		})
+	}
+}
