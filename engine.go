@@ -60,7 +60,8 @@ type Engine struct {
 
 	// Close sets the following fields in this order.
 	closing   atomic.Bool // Handle accepts no more events
-	storing   atomic.Bool // the next successful Keep ends the sending
+	storing   atomic.Bool // only accounts that are not stored may publish
+	sentLate  atomic.Bool // such a publish has begun
 	closed    atomic.Bool // the Engine has stopped
 	closeDone line.Signal // Close has finished
 
@@ -567,6 +568,10 @@ func (e *Engine) with(account string, f func(en *entry)) {
 func (e *Engine) begin(account string, k Key, began func(n Notification, now time.Time)) {
 	e.with(account, func(en *entry) {
 		now := e.now()
+		isLate := e.storing.Load()
+		if isLate && en.isSnapshotCurrent() { // the next Engine sends it
+			return
+		}
 		if e.holdAgain(en, k, now) {
 			e.reschedule(en)
 			return
@@ -574,11 +579,14 @@ func (e *Engine) begin(account string, k Key, began func(n Notification, now tim
 		var eff Effects
 		n, ok := en.Begin(k, now, &eff)
 		e.affected(en, now, &eff)
-		if ok {
-			began(n, now)
-		} else {
+		if !ok {
 			e.reschedule(en)
+			return
 		}
+		if isLate {
+			e.sentLate.Store(true)
+		}
+		began(n, now)
 	})
 }
 

@@ -29,7 +29,8 @@ import (
 // Close reserves the last part of its time for the Store. If the Store is a
 // Keeper, this part is a quarter of the time, but at most five seconds.
 // Otherwise it is a tenth of the time, but at most one second. With a Keeper,
-// Close reserves as much time again for the replies to its last publishes.
+// Close begins to store as much time earlier. During that time it waits for
+// replies, and sends only for the accounts that it has not stored yet.
 //
 // Close returns as soon as no work is left, and at the latest 0.1 seconds after
 // ctx has ended, even if the host's code hangs. If the error lists 100,000
@@ -99,7 +100,10 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 	}
 	e.dispatcher.stopSending()
 	e.ops.wait(sending) // a retry may just have begun
-	e.dispatcher.cancelPublishes()
+	sentLate := e.sentLate.Load()
+	if !sentLate {
+		e.dispatcher.cancelPublishes()
+	}
 
 	storing, stop := context.WithDeadline(ctx, end)
 	defer stop()
@@ -111,14 +115,18 @@ func (e *Engine) sendAndStore(ctx context.Context) {
 	// operations can hang, so Close does not wait long for them.
 	e.waitForOps(storing, reserved/4)
 	e.endStoreCalls() // they must occupy neither an account nor the slots
+	if sentLate {
+		e.awaitLateReplies(storing, end.Add(-reserved/2))
+		e.waitForOps(storing, reserved/16)
+	}
 	e.storeSnapshots(storing)
 	e.waitForOps(storing, reserved/4)
 }
 
 // sendUntil is like sendPending, but turns to the Keeper at the time last. The
 // reply to a later publish might come too late, and the next Engine would then
-// repeat it. The sending ends only when the Keeper has answered, because the
-// rest would be lost if the Store fails or hangs.
+// repeat it. But the Keeper may be too slow for all accounts, or fail. So each
+// account goes on sending until it is stored; see Engine.begin.
 func (e *Engine) sendUntil(ctx context.Context, last time.Time) {
 	beginning, stop := context.WithDeadline(ctx, last)
 	defer stop()
@@ -132,6 +140,16 @@ func (e *Engine) sendUntil(ctx context.Context, last time.Time) {
 		e.dispatcher.stopSending()
 	}
 	e.sendPending(ctx) // for the replies, and for events that wait for the Store
+}
+
+// awaitLateReplies gives the publishes that have begun beside a slow Keeper
+// time for their replies, and then cancels them. Meanwhile it goes on storing.
+func (e *Engine) awaitLateReplies(ctx context.Context, until time.Time) {
+	ctx, stop := context.WithDeadline(ctx, until)
+	defer stop()
+	e.storeSnapshots(ctx)
+	e.ops.wait(ctx)
+	e.dispatcher.cancelPublishes()
 }
 
 // waitForOps waits until no operation is running, but not longer than limit.
@@ -288,11 +306,20 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 			}
 		}
 		e.endHold(en, now)
-		en.flush(now, flushOptions{quiet: e.keeper == nil, refused: refused})
+		// A needless flush would make the stored snapshot outdated.
+		if e.keeper == nil || slices.ContainsFunc(en.regs, (*registration).needsFlush) {
+			en.flush(now, flushOptions{quiet: e.keeper == nil, refused: refused})
+		}
 		e.reschedule(en)
 		s.mu.Unlock()
 	}
 	e.dispatcher.retryNow()
+}
+
+// needsFlush reports whether r has something to send that is not yet in the
+// queue of its push service.
+func (r *registration) needsFlush() bool {
+	return r.hasMissing() || len(r.pace.waiting) > 0 && r.pace.state != paceQueued
 }
 
 // isUnfinished reports whether Close must still do something for an account,

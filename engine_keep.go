@@ -132,9 +132,6 @@ func (e *Engine) keepCall(en *entry) *storeCall {
 			snap.isDue = false
 			snap.exists = state != nil
 			snap.checksum = sum
-			if e.storing.Load() {
-				e.dispatcher.stopSending()
-			}
 		},
 	}
 }

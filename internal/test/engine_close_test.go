@@ -753,6 +753,61 @@ func TestCloseSendsLongerWhileStoreFails(t *testing.T) {
 	}
 }
 
+// The server stops in a burst. Close has eight seconds, and can send for six.
+// No notification is lost if the push service and the Keeper together can take
+// all of them. If Close returns nil, no phone rings twice.
+func TestCloseInBurstWithEachKeeper(t *testing.T) {
+	const phones = 110
+	const ms = time.Millisecond
+	slow := func(d time.Duration) func() double.Hook {
+		return func() double.Hook { return oneAtATime(d, "Keep") }
+	}
+	failing := func() double.Hook { return double.Failing(on(), "Keep") }
+	hanging := func() double.Hook { return double.Hanging(nil, "Keep") }
+	for _, c := range []struct {
+		name    string
+		keeper  func() double.Hook
+		reply   time.Duration // of a service that gets two publishes at a time
+		mode    KeepMode
+		wantNil bool
+	}{
+		{"quick", slow(ms), 100 * ms, KeepLate, true},
+		{"slow", slow(500 * ms), 100 * ms, KeepLate, false},
+		{"failing", failing, 100 * ms, KeepLate, false},
+		{"hanging", hanging, 100 * ms, KeepLate, false},
+		{"quick, with slow replies", slow(ms), 1900 * ms, KeepNone, true},
+		{"slow, with replies after the sending", slow(20 * ms), 1300 * ms, KeepNone, true},
+		{"slow, with no time to write twice", slow(45 * ms), 1300 * ms, KeepLate, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				svc := double.Publisher{Reply: func(ctx context.Context, _ *Notification) error {
+					time.Sleep(c.reply)
+					return ctx.Err()
+				}}
+				store := double.NewStore(c.keeper())
+				e := newEngine(t, Config{
+					Publisher: &svc, Store: store.Full(), Keep: c.mode,
+					Policy: Policy{ServiceInFlight: 2},
+				})
+				raise(t, e, message("m1"), users(phones)...)
+				err := closeWithin(t, e, 8*time.Second)
+				if c.wantNil {
+					assert.NoError(t, err)
+				}
+				e = newEngine(t, Config{Publisher: &svc, Store: store.Store})
+				pass(time.Minute)
+				closeAtOnce(t, e)
+				rung := accounts(svc.Take())
+				assert.Subset(t, rung, users(phones))
+				if err == nil {
+					assert.Equal(t, phones, len(rung))
+				}
+			})
+		})
+	}
+}
+
 // oneAtATime returns a Hook for a database with one connection, in which each
 // call of the given method takes d.
 func oneAtATime(d time.Duration, slowMethod string) double.Hook {
