@@ -248,16 +248,29 @@ var decisionPool = sync.Pool{New: func() any { return new(Decision) }}
 // longer, the event is decided without its answer. So a device is notified if
 // the Vetoer panics or hangs.
 //
-// The error is ErrClosed or the error of ctx, or it wraps ErrEvent, ErrStore or
-// ErrServiceNotAllowed. If there is an error, the event had no effect, with two
-// exceptions for ErrStore. An event that removes registrations silences them at
-// once, and the Engine repeats the removal until the Store has made it. If the
-// Store did not answer in time, a request to enable push may still take effect.
-// It is safe to pass the event to Handle again.
+// Each error wraps one of the following:
 //
-// While the Store fails, Config.MaxDeferred limits the removals that wait for
-// it. Beyond that, the Engine refuses to remove a device that is not in memory,
-// and does not repeat that removal.
+//   - [ErrMisuse]: Config.Strict has found a mistake of the host. The event has
+//     taken effect. Do not raise it again.
+//   - [ErrEvent]: The event lacks a required field. It had no effect, and would
+//     fail again.
+//   - [ErrServiceNotAllowed]: The policy refuses the push service of a
+//     PushEnable. The event had no effect, and would fail again.
+//   - [ErrClosed]: The event had no effect. Raise it on the next Engine.
+//   - [ErrStore], for PushEnable: The Store has not confirmed the registration,
+//     but may have stored it. Raise the event again, or leave that to the
+//     client. If the error also wraps [ErrUnstorable], the event had no effect,
+//     and would fail again.
+//   - ErrStore, for PushDisable, AffiliationNone and AccountRemoved: The
+//     devices are silent, and the Engine repeats the removal. But if too many
+//     removals wait (Config.MaxDeferred), the Engine refuses to remove a single
+//     device that is not in memory. To be sure, raise the event again.
+//   - ErrStore, for other events: Too many events wait for a Store that fails
+//     (Config.MaxDeferred). The event had no effect. Raise it again later, or
+//     its notification is lost.
+//
+// If ctx ends before the Store has confirmed a change, the error wraps both
+// ErrStore and the error of ctx.
 func (e *Engine) Handle(ctx context.Context, ev Event) (Decision, error) {
 	var d Decision
 	err := e.HandleTo(ctx, ev, &d)

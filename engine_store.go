@@ -597,7 +597,7 @@ func validRegistrations(account string, rs []Registration, p *Policy) []Registra
 // Refresh reads an account's registrations again. Call it after another node
 // has changed them. It does nothing if the registrations are not in memory. It
 // waits for the Store until ctx ends, but not longer than Config.StoreTimeout.
-// Refresh returns the same errors as Handle.
+// The error is that of ctx, or it wraps ErrClosed or ErrStore.
 func (e *Engine) Refresh(ctx context.Context, account string) error {
 	if !e.ensureStarted() {
 		return errNotCreated

@@ -4,17 +4,14 @@ import "errors"
 
 // This file contains the errors that several parts of the package return.
 
-// Errors that callers can test for with errors.Is.
+// Errors that callers can test for with errors.Is. [Engine.Handle] says for
+// each of its errors whether the event has taken effect, and whether to raise
+// it again.
 var (
-	// ErrClosed is returned after Close. The event had no effect.
+	// ErrClosed is returned after Close.
 	ErrClosed = errors.New("push: engine is closed")
-	// ErrStore is wrapped by all errors caused by the Store. It is safe to pass
-	// the event to Handle again. The event had no effect, with two exceptions:
-	//
-	//   - If the Store did not confirm a change in time, the change may still
-	//     be made. The error text then says so.
-	//   - If the event removes registrations, the Engine silences them and
-	//     repeats the removal; see [Engine.Handle].
+	// ErrStore is wrapped by all errors caused by the Store. Registrations may
+	// have changed nevertheless; see [Engine.Handle].
 	ErrStore = errors.New("push: store failed")
 	// ErrUnstorable is wrapped by errors of the Store about a value that it can
 	// never accept, for example because the value is too long. The client then

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log"
+	"time"
 
 	"github.com/xmpp-push/push"
 )
@@ -46,8 +47,19 @@ func (s *server) iqReply(xml []byte) {
 }
 
 func (s *server) raise(ctx context.Context, event push.Event) {
-	if _, err := s.engine.Handle(ctx, event); err != nil {
-		log.Printf("%s: %v", event.Name(), err)
+	for {
+		_, err := s.engine.Handle(ctx, event)
+		if err != nil {
+			log.Printf("%s: %v", event.Name(), err)
+		}
+		if !errors.Is(err, push.ErrStore) || errors.Is(err, push.ErrUnstorable) {
+			return
+		}
+		select {
+		case <-time.After(5 * time.Second):
+		case <-ctx.Done():
+			return
+		}
 	}
 }
 

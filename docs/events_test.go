@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -194,6 +195,31 @@ func TestServerOfEventsPageOverdue(t *testing.T) {
 			assert.EqualValues(t, c.want, publishes.Load(), c.name)
 		})
 	}
+}
+
+// The Store is down, and the Engine has room for only one of two messages.
+func TestServerOfEventsPageRaisesAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var svc double.Publisher
+		var down atomic.Bool
+		engine, err := push.New(push.Config{
+			Host: "example.com", Publisher: &svc, MaxDeferred: 1,
+			Store: double.NewStore(double.Failing(&down)),
+		})
+		require.NoError(t, err)
+		s := &server{engine: engine}
+		key := push.Key{Service: "push.example.net", Node: "phone"}
+		s.raise(t.Context(), push.PushEnable{Session: push.SessionID{Account: juliet}, Key: key})
+		time.Sleep(time.Hour) // the account leaves memory
+		down.Store(true)
+		time.AfterFunc(2*time.Second, func() { down.Store(false) })
+		for _, id := range []string{"1", "2"} {
+			s.message(t.Context(), juliet, parse(id, "", "", []byte(message)), nil)
+		}
+		time.Sleep(time.Minute)
+		assert.Equal(t, 2, svc.Accepted(juliet))
+		assert.NoError(t, engine.Close(t.Context()))
+	})
 }
 
 func TestScenarios(t *testing.T) {

@@ -48,7 +48,9 @@ func main() {
 
 	// The server stores a message for her.
 	message, err := push.ParseStanza("id-1", []byte(
-		`<message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>`))
+		`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+			<body>Hi</body>
+		</message>`))
 	if err != nil {
 		log.Fatal(err)
 	}
