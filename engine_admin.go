@@ -203,7 +203,8 @@ func (e *Engine) Revive(ctx context.Context, r Revival) (accounts int, err error
 
 // ErrNoLister is returned by Engine.Disabled and Engine.Count if the Store does
 // not support them.
-var ErrNoLister = errors.New("push: the Store cannot list disabled registrations")
+var ErrNoLister = errors.New("push: the Store cannot list disabled registrations, " +
+	"or lacks the method Count")
 
 // Disabled returns the disabled registrations of all accounts, the most
 // recently disabled first. The parameter limit is the maximum number of
@@ -222,7 +223,8 @@ func (e *Engine) Disabled(ctx context.Context, limit int) ([]Registration, error
 }
 
 // Count returns the number of registrations in the Store by state. The error is
-// ErrNoLister if the Store cannot count, or wraps ErrStore.
+// ErrNoLister if the Store lacks the optional method Count (see [Store]), or
+// wraps ErrStore.
 func (e *Engine) Count(ctx context.Context) (RegistrationCounts, error) {
 	if !e.ensureStarted() {
 		return RegistrationCounts{}, errNotCreated
@@ -248,8 +250,8 @@ func callStoreMethod[T any](ctx context.Context, h *hostcall.Func, limit time.Du
 	return v, err
 }
 
-// This part contains what the tests of other packages can see of an Engine. See
-// package probe.
+// This part contains what other packages of this repository can see of an
+// Engine. See package probe.
 
 // probePort gives the embedded field of Engine a name that is not exported.
 type probePort = probe.Port

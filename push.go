@@ -373,21 +373,21 @@ func missingUnits(cfg *Config) error {
 // KeepMode says which pending notifications an Engine stores in a [Keeper]
 // while it runs. The other notifications are lost if the process is killed. In
 // every mode, Close stores all notifications that it could not send.
+//
+// This page says how much a kill loses in each mode:
+// https://github.com/xmpp-push/push/blob/main/docs/guarantees.md
 type KeepMode uint8
 
 const (
-	// KeepLate stores the notifications that are at least one second late. A
-	// notification is late if it has not been sent at the time that the policy
-	// determines. Usually this means that a push service does not work. If the
-	// process is killed, the notifications of about the last two seconds are
-	// lost.
+	// KeepLate stores the notifications that have been pending for a second
+	// longer than both Policy.Delay and Policy.MinInterval. Most notifications
+	// are sent before that, and need no write.
 	KeepLate KeepMode = iota
 	// KeepNone stores nothing. If the process is killed, all pending
 	// notifications are lost.
 	KeepNone
 	// KeepAll stores all pending notifications in the background, at most once
-	// a second for each account. If the process is killed, the notifications of
-	// about the last second are lost. KeepAll also stores which stanzas of a
+	// a second for each account. KeepAll also stores which stanzas of a
 	// session's queue have notified, so that they do not notify again after a
 	// kill.
 	KeepAll
@@ -482,8 +482,9 @@ type SubscriptionCounter interface {
 	PendingSubscriptions(ctx context.Context, account string) (int, error)
 }
 
-// Liveness is an optional hook that only a cluster needs. It knows the sessions
-// on other nodes.
+// Liveness is an optional hook for a server that runs an Engine on each of
+// several nodes, with one database. It knows the sessions on the other nodes.
+// Package cluster/jetstream knows all sessions itself, and refuses this hook.
 type Liveness interface {
 	// Elsewhere returns the registrations of an account that are bound to a
 	// session on another node. The Engine calls it during Handle, possibly from

@@ -76,9 +76,13 @@ func (c *RegistrationCounts) Add(h Health) {
 // https://github.com/xmpp-push/push/blob/main/docs/stores.md
 //
 // A Store can have optional abilities: [Keeper], [Reviver], [DisabledLister]
-// and the method
+// and the methods
 //
+//	Count(ctx context.Context) (RegistrationCounts, error)
 //	Cached(account string) (rs []Registration, ok bool)
+//
+// Count counts the registrations of all accounts for [Engine.Count]. It can
+// call [RegistrationCounts.Add] for each of them.
 //
 // Cached returns the result of List if it is known without waiting, and
 // otherwise false. If a Store has this method, the Engine decides most events

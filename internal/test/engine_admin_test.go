@@ -72,6 +72,7 @@ func TestStoreWithoutAbilities(t *testing.T) {
 	assert.ErrorIs(t, err, ErrNoLister)
 	_, err = e.Count(t.Context())
 	assert.ErrorIs(t, err, ErrNoLister)
+	assert.ErrorContains(t, err, "method Count")
 	_, err = e.Revive(t.Context(), Revival{Service: phone.Service})
 	assert.ErrorIs(t, err, ErrNoReviver)
 	assert.Equal(t, ResumeStatus{Done: true}, e.Resumed())
