@@ -48,6 +48,11 @@ func (e *Engine) ownsSnapshot(k Kept, logged map[string]bool) bool {
 // keeperClaims contains the open Engines of this process that use a Keeper, by
 // Config.Host. The pointers are weak, so that an Engine that was not closed can
 // still be garbage collected.
+//
+// New uses it to refuse a second Engine for the same Keeper and Host, and
+// ownsSnapshot to leave a snapshot to the Engine that owns it. Otherwise two
+// Engines would send the same notification. The variable is global, because
+// Engines do not know each other, and a Keeper has no method to record a claim.
 var keeperClaims = struct {
 	sync.Mutex
 	of map[string][]weak.Pointer[Engine]

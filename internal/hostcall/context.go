@@ -6,9 +6,11 @@ import (
 	"time"
 )
 
-// Context is a context with a deadline for one call. It behaves like the result
-// of context.WithDeadline, but needs less memory if the called function does
-// not use the method Done. Most functions do not.
+// Context is the context that a [Call] passes to the host's code, such as a
+// hook, the Store or the Publisher. It behaves like the result of
+// context.WithDeadline. That function would allocate a context and a timer for
+// each call. A Context is part of its Call, and allocates them only if the
+// host's code uses the method Done.
 type Context struct {
 	Parent context.Context
 	Until  time.Time // the deadline

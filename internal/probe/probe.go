@@ -1,6 +1,16 @@
-// Package probe lets tests in other packages look into an Engine, and into a
-// Host of package pushhost, without adding to the API of these types. Package
-// pushhost uses it for the same purpose.
+// Package probe gives other packages of this repository access to unexported
+// parts of the packages push and pushhost. An exported method would become API
+// that has to stay, and a file export_test.go serves only the tests of its own
+// folder. These are the users:
+//
+//   - Package pushhost calls OvertakesReads.
+//   - Package cluster/jetstream and its partitions call NoteSlip.
+//   - Package trace calls Lane for a replay, and so do the rules' scenarios.
+//   - pushtest.Integration and the tests of pushhost call Watch.
+//   - The tests in internal/test call Sizes.
+//
+// Package push imports probe, so probe cannot import push. That is why some
+// functions are variables, with arguments of type any.
 package probe
 
 import (

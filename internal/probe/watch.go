@@ -5,6 +5,8 @@ import "sync"
 // This file lets pushtest.Integration find the Engines and Hosts of the server
 // that it tests. The server creates them itself, from a Config that the test
 // never sees. So they can only be found through a list for the whole process.
+// Without that list, the test would miss the mistakes that only the checks of
+// Config.Strict find.
 
 // Engine is a push.Engine that checks how it is used. It also has the method
 // Misuses, whose result this package cannot import.
