@@ -808,6 +808,25 @@ func TestCloseInBurstWithEachKeeper(t *testing.T) {
 	}
 }
 
+// The Keeper hangs for the last account in the queue. The stored accounts must
+// leave the remaining time to it.
+func TestCloseSkipsStoredAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: acceptAfter(300 * time.Millisecond)}
+		store := double.NewStore(func(ctx context.Context, method, account string) error {
+			if method == "Keep" && account == juliet {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+		policy := Policy{ServiceInFlight: 2}
+		e := newEngine(t, Config{Publisher: &svc, Store: store.Full(), Policy: policy})
+		raise(t, e, message("m1"), append(users(100), juliet)...)
+		_ = closeWithin(t, e, 8*time.Second)
+		assert.Equal(t, 1, svc.Accepted(juliet))
+	})
+}
+
 // oneAtATime returns a Hook for a database with one connection, in which each
 // call of the given method takes d.
 func oneAtATime(d time.Duration, slowMethod string) double.Hook {
