@@ -157,6 +157,34 @@ func TestGroupchatFromAccount(t *testing.T) {
 	})
 }
 
+// TestRoomMessageReadOnLaptop lets a room write to two sessions. The phone is
+// frozen, and rings only for the message that the user has not read.
+func TestRoomMessageReadOnLaptop(t *testing.T) {
+	bubble(t, func(w *world) {
+		room := w.room()
+		laptop := w.connect("juliet", "laptop")
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		clients := []string{"juliet@localhost/laptop", "juliet@localhost/phone"}
+		for _, jid := range clients {
+			w.ok(room.Seat(jid, "juliet", false))
+		}
+		w.published(time.Second)
+		phone.Deaf()
+
+		id, err := room.Say("romeo", "first", clients...)
+		w.ok(err)
+		w.ok(laptop.Body(w.ctx(), "first"))
+		marker := element.New("urn:xmpp:chat-markers:0", "displayed", "id", id)
+		w.ok(laptop.Send(element.New("", "message", "type", "groupchat", "to", room.JID).Add(marker)))
+		w.published(time.Minute)
+
+		_, err = room.Say("romeo", "second", clients...)
+		w.ok(err)
+		w.published(time.Minute, "n1 alert")
+	})
+}
+
 // TestNodeRevoked sends a notice that a push service has revoked a node
 // (XEP-0357 §8). From any other sender, it must be treated as an ordinary
 // message.

@@ -311,13 +311,14 @@ func (a *account) receiveMessage(
 		}
 		return nil
 	case "groupchat":
+		from, err := a.srv.addresses.parse(st.Get("from"))
+		isFromRoom := err == nil && a.srv.owner(from.bare) == nil
+		if isFromRoom && (direct != nil || to.Resourcepart() == "") {
+			a.reportMessage(m)
+		}
 		if direct != nil {
 			direct.send(outgoing{el: st, id: m.id})
 			return nil
-		}
-		from, err := a.srv.addresses.parse(st.Get("from"))
-		if to.Resourcepart() == "" && err == nil && a.srv.owner(from.bare) == nil {
-			a.reportMessage(m)
 		}
 		return []*element.Element{element.Error(st, "cancel", "service-unavailable")}
 	}
