@@ -149,6 +149,8 @@ type rareState struct {
 	// alerts contains the latest alert of each chat on the device, oldest first
 	// (Policy.ChatInterval).
 	alerts []chatAlert
+	// series describes the stanzas that the device's logins may provoke.
+	series []series
 }
 
 // ensureRare returns r.rare, which it creates if necessary.
@@ -161,7 +163,11 @@ func (r *registration) ensureRare() *rareState {
 
 // pruneRare frees r.rare if it is no longer needed.
 func (r *registration) pruneRare() {
-	if x := r.rare; x != nil && x.health == (Health{}) && x.failure == nil && len(x.alerts) == 0 {
+	x := r.rare
+	if x == nil || len(x.alerts) > 0 || len(x.series) > 0 {
+		return
+	}
+	if x.health == (Health{}) && x.failure == nil {
 		r.rare = nil
 	}
 }
@@ -663,6 +669,7 @@ func (a *Account) Prune(now time.Time) bool {
 		if !r.pace.pending() {
 			r.unread -= r.notified.Prune(now, age)
 		}
+		r.pruneSeries(now, age)
 		r.pruneRare()
 		r.pruneMissing(now)
 		r.pruneDeliveries(now, age)

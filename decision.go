@@ -513,6 +513,7 @@ const (
 	ReasonNoWayBack         // the publish was sent, but no reply can come back (ErrNoWayBack)
 	ReasonProbablyRang      // the call's publish has no reply, but the device probably rings
 	ReasonDuplicate         // R12: a later registration of Push 2.0 has the same endpoint
+	ReasonEcho              // R11: each login provokes the stanza, and three have notified
 )
 
 // reasons describes each Reason. The value of a Reason says nothing about it,
@@ -604,6 +605,7 @@ var reasons = [...]struct{ token, sentence string }{
 	ReasonNoWayBack:         {"no-way-back", "sent, but no reply can come back"},
 	ReasonProbablyRang:      {"probably-rang", "call has probably rung: not sent again"},
 	ReasonDuplicate:         {"duplicate", "a later registration has the same endpoint"},
+	ReasonEcho:              {"login-echo", "comes again after each login"},
 }
 
 // notifying contains the reasons to notify.

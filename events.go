@@ -360,6 +360,11 @@ type ChatChanged struct {
 	// Chat is the chat's bare JID. If empty, all chats of the account may have
 	// changed.
 	Chat string
+	// Answered reports whether the user has answered the subscription request
+	// of Chat. A pending notification of that request is then not sent. Leave
+	// the request out of later events too, even if a session still has it in
+	// its queue.
+	Answered bool
 }
 
 // Ping is raised to wake devices without a stanza.

@@ -197,6 +197,9 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	outcome, wait := a.outcomeOf(r, reply, now)
 	res := Result{Outcome: outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
 	r.noteCallReply(reply, e)
+	if outcome == OutcomeAccepted || reply.Failure == ErrNoWayBack {
+		r.markSeriesSent()
+	}
 	switch outcome {
 	case OutcomeAccepted:
 		a.endAccepted(r, now, &res, e)

@@ -53,7 +53,8 @@ import (
 //
 // R11 also covers a message that a session has not acknowledged. It does not
 // notify the device if the user has read it elsewhere in the meantime, or if it
-// was retracted; see cancel.go.
+// was retracted; see cancel.go. And R11 covers a stanza that each login
+// provokes anew; see echoReason.
 //
 // R1, R5 and R14 determine which registration a session is bound to. They are
 // in session.go.
@@ -622,6 +623,42 @@ func mayRepeat(s *situation, before earlierNotification, class Class) bool {
 // the connection that allows the next one (ChatSecure-iOS issue 1107).
 const maxRepeats = 3
 
+// echoReason applies R11 to a stanza that each login provokes with a new ID. A
+// woken app logs in, so each notification of such an echo would cause the next
+// one. If the device is notified, echoReason returns ReasonNone.
+//
+// The evidence for this silence is the argument rounds. So many times in a row,
+// an equal stanza has notified the device, a client has logged in, and the
+// stanza has come again.
+func echoReason(rounds uint8) Reason {
+	if rounds >= maxRounds {
+		return ReasonEcho
+	}
+	return ReasonNone
+}
+
+// maxRounds limits the logins that a stanza and its echoes cause.
+const maxRounds = 3
+
+// canBeEcho reports whether a login can provoke the stanza. A person's message
+// and a call never count as echoes.
+func canBeEcho(s *situation, st *Stanza) bool {
+	switch {
+	case s.withoutStanza, s.endsCall, st.lacksClass():
+		return false
+	// Contacts answer a presence with their own, with queries (XEP-0115) and
+	// with events (XEP-0163). Rooms send their subject (XEP-0045 §7.2.15).
+	case s.class == ClassPlain:
+		return !s.stale && !st.isPartOfChat()
+	// The server delivers an unanswered request at each login (RFC 6121
+	// §3.1.3).
+	case st.Content == ContentSubscription:
+		return true
+	}
+	// Servers and gateways greet a client, as Prosody's mod_motd does.
+	return st.isAnnouncement(s.account) || st.isTextOfServer(s.account)
+}
+
 // isConditional reports whether a plain stanza is important under the condition
 // that meetsCondition describes.
 //
@@ -697,6 +734,32 @@ func (st *Stanza) isReplyInRoom() bool {
 // this form (RFC 6121 §5.2.2).
 func (st *Stanza) isAnnouncement(account string) bool {
 	return st.Content == ContentHeadline && st.Body != "" && addr.Bare(st.From) != account
+}
+
+// isTextOfServer reports whether the stanza is a text message of a server or a
+// gateway itself. Other servers than the user's can pass on what people write,
+// so the text must then be known.
+func (st *Stanza) isTextOfServer(account string) bool {
+	isText := st.Content == ContentText || st.Content == ContentNone && st.Class == ClassImportant
+	if !isText || st.Kind != KindMessage {
+		return false
+	}
+	return st.From == addr.Domain(account) || addr.IsDomain(st.From) && st.text() != ""
+}
+
+// isPartOfChat reports whether a plain stanza comes from what people do in a
+// chat or a call, as a correction or a receipt does.
+func (st *Stanza) isPartOfChat() bool {
+	switch st.Content {
+	case ContentNone:
+		return st.Type == MessageChat
+	case ContentDisplayed: // XEP-0490 sends markers as events
+		return st.Type != MessageHeadline
+	case ContentRoutine, ContentEvent, ContentHeadline, ContentSubject, ContentStanding,
+		ContentError, ContentKeyTransport:
+		return false
+	}
+	return true
 }
 
 // isSource reports whether the stanza adds the address to an earlier file.

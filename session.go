@@ -589,7 +589,8 @@ func (a *Account) bind(s *session, r *registration, e *Effects) {
 	s.claim = &r.Key
 	s.claimSeq = a.nextClaimSeq()
 	s.onLoad.bind = false
-	if previous != nil {
+	if previous != nil && previous != r {
+		previous.forgetAcknowledged()
 		a.rebind(previous, s, e)
 	}
 }

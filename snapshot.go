@@ -87,6 +87,8 @@ var sections = []section{
 	{75, codeRejected},
 	{77, codeLogins},
 	{91, codeFetchedAt},
+	{93, codeSeries},
+	{95, codeObsoleteReasons},
 }
 
 // AppendBinary appends a snapshot of the account to b. Equal accounts have
@@ -533,7 +535,7 @@ func (a *Account) hasConsistentSessions() bool {
 // hasHashes reports whether r contains the hash of any stanza.
 func (r *registration) hasHashes() bool {
 	hasID := func(b batch) bool { return slices.ContainsFunc(b.stanzas, pendingStanza.hasID) }
-	return r.notified.Len() > 0 || len(r.deliveries) > 0 ||
+	return r.notified.Len() > 0 || len(r.deliveries) > 0 || len(r.series()) > 0 ||
 		slices.ContainsFunc(r.pace.waiting, hasID) || slices.ContainsFunc(r.pace.flight, hasID)
 }
 

@@ -777,3 +777,34 @@ func codeDelivery(c *codec, d *delivery) {
 		d.obsolete = ReasonRead
 	}
 }
+
+// codeObsoleteReasons codes which deliveries were acknowledged, and which are
+// echoes. Without this section, they count as read.
+func codeObsoleteReasons(c *codec, a *Account) {
+	for i, r := range a.regs {
+		for j := range r.deliveries {
+			d := &r.deliveries[j]
+			for k, reason := range [...]Reason{ReasonAcknowledged, ReasonEcho} {
+				if c.entry(i, d.obsolete == reason, j, k) && c.reading {
+					d.obsolete = reason
+				}
+			}
+		}
+	}
+}
+
+// codeSeries codes rareState.series. Without this section, each series begins
+// anew.
+func codeSeries(c *codec, a *Account) {
+	for i, r := range a.regs {
+		if !c.entry(i, len(r.series()) > 0) {
+			continue
+		}
+		for j := range codeLength(c, &r.ensureRare().series, 5) {
+			s := &r.rare.series[j]
+			c.uint32(&s.hash, &s.at, &s.loginAt)
+			codeNumber(c, &s.rounds, math.MaxUint8)
+			c.flags(&s.pending, &s.sent, &s.acknowledged)
+		}
+	}
+}

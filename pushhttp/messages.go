@@ -9,6 +9,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/late"
+	parts "github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -131,6 +132,10 @@ func (c *collector) addEvent(l *line) {
 		stanzas = make([]push.Stanza, 1)
 	case push.Displayed:
 		c.read(l, e.Chat, e.UpTo, c.sessions[e.Session])
+	case push.ChatChanged:
+		if e.Answered {
+			c.answer(l, e.Chat)
+		}
 	case push.Acknowledged:
 		for _, id := range e.IDs {
 			if m := c.byID[id]; m != nil {
@@ -238,6 +243,8 @@ func (c *collector) verdictLine(event *line, v *push.Verdict, m *message, index 
 // m. index is the position of m among the stanzas of the event.
 func isAboutOther(v *push.Verdict, m *message, index int) bool {
 	switch {
+	case v.Reason == push.ReasonEcho && v.Detail != "":
+		return v.Detail != parts.Place(index)
 	case !v.Notify:
 		return index > 0 && informative(v.Reason) && v.Reason != push.ReasonDisabled
 	case m.kind == kindWakeUp, slices.Contains(v.Stanzas, m.id):
@@ -290,6 +297,17 @@ func (c *collector) read(event *line, chat, id string, s *push.SessionStatus) {
 		for _, f := range deliveries {
 			if addr.Bare(f.of.from) == chat && f.of.index <= last {
 				f.of.withdraw(event, s)
+			}
+		}
+	}
+}
+
+// answer records that the user has answered a contact's subscription request.
+func (c *collector) answer(event *line, contact string) {
+	for _, deliveries := range c.pending {
+		for _, f := range deliveries {
+			if f.of.kind == kindRequest && addr.Bare(f.of.from) == contact {
+				f.of.withdraw(event, nil)
 			}
 		}
 	}
@@ -517,8 +535,9 @@ func isOwn(ev push.Event) bool {
 
 // These are the values of message.kind that need special treatment.
 const (
-	kindCall   = "call"
-	kindWakeUp = "wake-up"
+	kindCall    = "call"
+	kindWakeUp  = "wake-up"
+	kindRequest = "contact request"
 	// kindEarlier stands for messages whose events are not in the history.
 	kindEarlier = "earlier message"
 )
@@ -564,7 +583,7 @@ var contentNames = map[push.Content]string{
 	push.ContentEncrypted:       "encrypted message",
 	push.ContentInvitation:      "invitation",
 	push.ContentFile:            "file",
-	push.ContentSubscription:    "contact request",
+	push.ContentSubscription:    kindRequest,
 	push.ContentCorrection:      "correction",
 	push.ContentRetraction:      "retraction",
 	push.ContentModeration:      "moderation",

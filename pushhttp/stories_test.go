@@ -421,3 +421,23 @@ func (s *randomStory) compareNeedless() {
 		}
 	}
 }
+
+// The message of the day is not the first stanza of its event. Its page must
+// still say why it no longer notifies.
+func TestEchoIsExplained(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWith(t, push.Config{})
+		defer s.stop()
+		id := s.asleep("juliet@example.com", push.Key{Service: "push.example.net", Node: "n"})
+		for i := range 4 {
+			greeting := chat(fmt.Sprint("motd", i), id.Account)
+			greeting.From = "example.com"
+			queue := []push.Stanza{{Kind: push.KindPresence}, greeting}
+			s.raise(push.HibernationEnd{Session: id})
+			s.raise(push.HibernationStart{Session: id, Stanzas: queue})
+			time.Sleep(time.Minute)
+		}
+		o := &operator{t: t, s: s}
+		assert.Contains(t, plain(o.lookUp("motd3").body), "comes again each time the app connects")
+	})
+}

@@ -227,6 +227,11 @@ var reasonWords = map[push.Reason]word{
 		text: "This server already sent {device} a notification for this message, " +
 			"or will still send it. There is no second one.",
 	},
+	push.ReasonEcho: {
+		mark: MarkMuted,
+		text: "This comes again each time the app connects, and has woken {device} three times. " +
+			"Another notification would only bring it back once more.",
+	},
 	push.ReasonDisabled: {
 		mark: MarkOff,
 		text: "This server had disabled {device}, because its push service no longer accepted " +

@@ -26,7 +26,7 @@
 //	{"at":t,"type":"displayed","user":"juliet@example.com",
 //	 "chat":"romeo@example.net","up_to":"m1","session":"s1"}
 //	{"at":t,"type":"chat-changed","user":"juliet@example.com",
-//	 "chat":"romeo@example.net"}
+//	 "chat":"romeo@example.net","answered":true}
 //	{"at":t,"type":"ack-delayed","session":"s1","queue":[{"id":"m1",
 //	 "xml":"<message …"}]}
 //	{"at":t,"type":"archive-added","user":"juliet@example.com",

@@ -60,6 +60,7 @@ type jsonLine[S any] struct {
 	Away       bool            `json:"away,omitempty"`
 	Dnd        bool            `json:"dnd,omitempty"`
 	Chat       string          `json:"chat,omitempty"`
+	Answered   bool            `json:"answered,omitempty"`
 	UpTo       string          `json:"up_to,omitempty"`
 	Until      *int64          `json:"until,omitempty"`
 	Extendable bool            `json:"extendable,omitempty"`

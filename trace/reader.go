@@ -639,7 +639,7 @@ func (r *Reader) accountEvent(l *line) (push.Event, error) {
 		chat := addr.Spelled(l.Chat) // can be an occupant of a room
 		return push.Displayed{Account: user, Chat: chat, UpTo: l.UpTo, Session: l.Session}, nil
 	case "chat-changed":
-		e := push.ChatChanged{Account: user}
+		e := push.ChatChanged{Account: user, Answered: l.Answered}
 		if l.Chat != "" {
 			e.Chat, err = bareJID("chat", l.Chat)
 		}

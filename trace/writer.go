@@ -152,6 +152,7 @@ func (w *Writer) addFields(l *written, ev push.Event) {
 		l.UpTo = e.UpTo
 	case push.ChatChanged:
 		l.Chat = e.Chat
+		l.Answered = e.Answered
 	case push.HibernationStart:
 		l.Queue = w.queue(e.Stanzas)
 		l.Until = millis(e.Until)

@@ -325,3 +325,6 @@ func (from WrongSender) Error() string {
 	return fmt.Sprintf("%s, %.100q; the service has to reply from the address that the app "+
 		"has registered, so tell its operator", WrongSenderText, string(from))
 }
+
+// IsDomain reports whether an address has neither a local part nor a resource.
+func IsDomain(address string) bool { return address != "" && !strings.ContainsAny(address, "@/") }

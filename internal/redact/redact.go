@@ -4,9 +4,12 @@
 package redact
 
 import (
+	"crypto/sha256"
 	"slices"
+	"strconv"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -84,10 +87,28 @@ func stanza(st *push.Stanza, account string, nicks Nicks) {
 		return
 	}
 	kept := keptOf(text, st, knownNicks(st, account, nicks))
+	if mayBeGreeting(st) {
+		kept = checksum(text)
+	}
 	if d.Hidden != kept {
 		d.Hidden = kept
 		st.Details = new(d)
 	}
+}
+
+// mayBeGreeting reports whether st is a headline or a server's own message. The
+// rules compare the texts of these, to find one that each login provokes.
+func mayBeGreeting(st *push.Stanza) bool {
+	if st.Type == push.MessageGroupchat {
+		return false
+	}
+	return st.Content == push.ContentHeadline || addr.IsDomain(st.From)
+}
+
+// checksum returns what stands for the text of a greeting. It has only one byte
+// of a hash, so that nobody can find a text by trying, not even a short code.
+func checksum(text string) string {
+	return removed + strconv.Itoa(int(sha256.Sum256([]byte(text))[0]))
 }
 
 // knownNicks returns the user's nicknames in the chat of st. Some can be empty.

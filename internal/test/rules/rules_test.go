@@ -53,7 +53,7 @@ var update = flag.Bool(
 //	room, groupchat, ping, revoked, removed, active s1,
 //	presence s1 away|here, displayed CHAT [UPTO] [session=s1], changed [CHAT],
 //	restored s1 n1 client=c hibernated=1 extended=1 superseded=1,
-//	acknowledged s1 msg1, hibernate s1 inroom=yes|no
+//	acknowledged s1 msg1, hibernate s1 inroom=yes|no, changed CHAT answered=1
 //
 // These actions control the push services. "answers [SERVICE|NODE] REPLY" sets
 // the reply to all later publishes. "answer n1 REPLY" answers the publish in

@@ -229,7 +229,9 @@ func (s *story) happen(verb string, args []string) error {
 		maps.DeleteFunc(s.told, func(chat string, _ push.ChatAnswer) bool {
 			return len(args) == 0 || chat == args[0]
 		})
-		s.raise(push.ChatChanged{Account: user, Chat: strings.Join(args, " ")})
+		s.raise(push.ChatChanged{
+			Account: user, Chat: strings.Join(args, " "), Answered: opts["answered"] != "",
+		})
 	case "hibernate":
 		id := session()
 		s.raise(push.HibernationStart{

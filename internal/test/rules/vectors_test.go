@@ -64,6 +64,7 @@ type vector struct {
 	Targets    json.RawMessage `json:"registrations,omitempty"`
 	Chat       string          `json:"chat,omitempty"`
 	UpTo       string          `json:"up_to,omitempty"`
+	Answered   bool            `json:"answered,omitempty"`
 	Away       bool            `json:"away,omitempty"`
 	Dnd        bool            `json:"dnd,omitempty"`
 	IDs        []string        `json:"ids,omitempty"`

@@ -725,3 +725,16 @@ func TestSlips(t *testing.T) {
 	assert.Empty(t, detail(julietsPhone.Account, "phone"))
 	assert.Empty(t, detail("nurse@example.com", "phone"))
 }
+
+// The phone acknowledges a message before its old node reports the loss.
+func TestAcknowledgedBeforeReportOfOtherNode(t *testing.T) {
+	newer := push.SessionID{Account: julietsPhone.Account, ID: "newer"}
+	s := newStory(t)
+	s.happens(nodeA, fromRomeo("m1"), fromRomeo("m2"),
+		push.SessionOpen{Session: newer, JID: newer.Account + "/phone"},
+		push.Acknowledged{Session: newer, IDs: []string{"m1"}})
+	s.takeOver()
+	lost := []push.Stanza{fromRomeo("m1").Stanza, fromRomeo("m2").Stanza}
+	s.happens(nodeB, push.AckDelayed{Session: julietsPhone, Stanzas: lost})
+	assert.Equal(t, []string{"m2"}, s.notified)
+}
