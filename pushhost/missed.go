@@ -35,6 +35,9 @@ type missed struct {
 	asleep bool
 	// inherited is set if the message was for an older session of the device.
 	inherited bool
+	// queuedFor is the ID of the older session that had the message in its
+	// queue, or empty.
+	queuedFor string
 }
 
 // maxMissed limits extras.missed. Beyond the limit, the oldest message is
@@ -302,7 +305,8 @@ func (s *Session) unacknowledged() (list []missed) {
 		st, _ := s.stanzaOf(e)
 		a.mu.Lock()
 		if !s.isReflection(&st) {
-			list = append(list, missed{Stanza: a.withNicks(st, a.nicksIn), message: e.message})
+			st = a.withNicks(st, a.nicksIn)
+			list = append(list, missed{Stanza: st, message: e.message, queuedFor: s.id})
 		}
 	}
 	return list
@@ -317,8 +321,42 @@ func (s *Session) inherit(lacking []missed) {
 		}
 		if added := s.expect(o.message, &o.Stanza); added != nil {
 			added.inherited = true
+			added.queuedFor = o.queuedFor
 		}
 	}
+}
+
+// confirmInherited is called for a marker of the client. If it names a message
+// that only an older session was sent, then that session's acknowledgement was
+// lost. A stream keeps its order, so the chat's earlier messages in that queue
+// have arrived too.
+func (s *Session) confirmInherited(marker push.Displayed) {
+	chat := addr.Spelled(marker.Chat)
+	isInChat := func(o *missed) bool { return o.From == chat || addr.Bare(o.From) == chat }
+	list := s.peek().missed
+	last := slices.IndexFunc(list, func(o *missed) bool {
+		return o.queuedFor != "" && isInChat(o) && o.hasID(marker.UpTo)
+	})
+	if last < 0 {
+		return
+	}
+	var ids []string
+	for _, o := range list[:last+1] {
+		if o.queuedFor == list[last].queuedFor && isInChat(o) {
+			ids = append(ids, o.ID)
+			s.noteReceived(o.ID)
+		}
+	}
+	s.dropMissed(func(o *missed) bool { return slices.Contains(ids, o.ID) })
+	s.account.raise(push.Acknowledged{Session: s.ID(), IDs: ids})
+}
+
+// hasID reports whether a marker can refer to the message by id.
+func (o *missed) hasID(id string) bool {
+	if o.Details != nil && o.Details.RoomID != "" {
+		return o.Details.RoomID == id
+	}
+	return id != "" && (o.ID == id || o.MessageID == id)
 }
 
 // supersede is called if only a request to enable push has shown that two
@@ -378,6 +416,21 @@ func oldMessageIn(account string, e Element, st *push.Stanza) oldMessage {
 	return old
 }
 
+// identify returns the message in an element whose stanza has the field
+// History. If a room adds no stanza-ids, only the content can show that it is a
+// message that the session has missed.
+func (s *Session) identify(out *outgoing) oldMessage {
+	if out.old.id != "" || out.stanza.MessageID == "" {
+		return out.old
+	}
+	for _, o := range s.peek().missed {
+		if hasSameContent(&o.Stanza, &out.stanza) {
+			return oldMessage{id: o.ID}
+		}
+	}
+	return out.old
+}
+
 // stanzaID returns the ID that events have for the message, unless the server
 // chooses its own IDs.
 func (old oldMessage) stanzaID() string {
@@ -425,8 +478,11 @@ func (e *entry) isResult() bool {
 
 // original returns the Element that the server has passed for the entry.
 func (e *entry) original() Element {
-	if r, ok := e.Element.(*result); ok {
-		return r.Element
+	switch wrapper := e.Element.(type) {
+	case *result:
+		return wrapper.Element
+	case *subscription:
+		return wrapper.Element
 	}
 	return e.Element
 }

@@ -439,3 +439,35 @@ func TestIDOfAnAcknowledgedResult(t *testing.T) {
 		require.Equal(w, []string{"a", room + "#b", "c"}, raised[push.Acknowledged](w)[0].IDs)
 	})
 }
+
+// The phone's connection dies before its <a/>. It logs in again, and sends a
+// marker. That shows how far the old connection has got.
+func TestMarkerAfterLostAck(t *testing.T) {
+	for _, c := range []struct {
+		name, to, marked string
+		notified         []string
+	}{
+		{"last message", "romeo@example.net", "r3", nil},
+		{"earlier message", "romeo@example.net", "r2", []string{"3"}},
+		{"message of the new session", "romeo@example.net", "r4", []string{"1", "2", "3"}},
+		{"other chat", "tybalt@example.net", "r3", []string{"1", "2", "3"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				old := w.phone("phone")
+				for _, id := range []string{"1", "2", "3"} {
+					w.chat(id, old)
+				}
+				s := w.login("phone")
+				old.Close()
+				w.chat("4", s)
+				s.FromClient(ack(1))
+				s.FromClient(el(`<message type="chat" to=%q>`+
+					`<displayed xmlns="urn:xmpp:chat-markers:0" id=%q/></message>`, c.to, c.marked))
+				time.Sleep(time.Hour)
+				w.want(map[bool][]string{true: {"phone"}}[c.notified != nil]...)
+				require.Equal(w, c.notified, w.notified)
+			})
+		})
+	}
+}
