@@ -454,6 +454,7 @@ const (
 	worthOlderOccupant              // its occupant has written again
 	worthOlderInRoom                // keptOccupants others have written since
 	worthOlderInChat                // its sender has written again
+	worthLastPlain                  // it does not alert the user
 	worthLastInRoom
 	worthLastInChat
 	worthCall // a call only rings if the notification includes it
@@ -491,6 +492,8 @@ func worthOf(st *Stanza, later []*carriedStanza) worth {
 		return worthOlderInRoom
 	case senderFollows:
 		return worthOlderInChat
+	case st.Class == ClassPlain && st.Content != ContentCallEnd:
+		return worthLastPlain
 	case isPublic:
 		return worthLastInRoom
 	}

@@ -327,7 +327,8 @@ func keptStates(t *testing.T, k Keeper) string {
 // TestCarriedFromRoom checks which stanzas a notification leaves out if there
 // are too many. A lower-case letter is a contact's text, a digit is an
 // occupant's text in the room, and a dot is a contact's chat state. An
-// upper-case letter is an occupant's private message.
+// upper-case letter is an occupant's private message. A star is a key for
+// OMEMO, each from another contact.
 func TestCarriedFromRoom(t *testing.T) {
 	for sent, want := range map[string]string{
 		"a12345678":  "a2345678",
@@ -340,9 +341,11 @@ func TestCarriedFromRoom(t *testing.T) {
 		"123aaaaaaa": "23aaaaaa",
 		"122222222":  "12222222",
 		"112......":  "112.....",
+		"********1":  "*******1",
+		"*aaaaaaaa":  "*aaaaaaa",
 	} {
 		a := newToldWithContent(t)
-		for _, who := range sent {
+		for i, who := range sent {
 			a.message(func(st *Stanza) {
 				st.MessageID = string(who)
 				st.From = "verona@rooms.example.net/" + string(who)
@@ -351,6 +354,10 @@ func TestCarriedFromRoom(t *testing.T) {
 					st.Type = MessageGroupchat
 				case unicode.IsUpper(who):
 					st.Details = &Details{Private: true}
+				case who == '*':
+					st.From = fmt.Sprint(i, "@example.net")
+					st.Class = ClassPlain
+					st.Content = ContentKeyTransport
 				case who == '.':
 					st.From = nurse
 					st.Class = ClassPlain
