@@ -376,7 +376,10 @@ func (n *Notification) messages(text string) []string {
 	all := []string{n.Sender, strings.TrimPrefix(n.Body, n.standIn)}
 	for i := range n.Carried {
 		st := &n.Carried[i].Stanza
-		parts := []string{st.From, addr.Bare(st.From), st.Body, st.XML}
+		parts := []string{st.Body, st.XML}
+		if !addr.IsDomain(st.From) { // ordinary errors name servers too
+			parts = append(parts, st.From, addr.Bare(st.From))
+		}
 		if slices.ContainsFunc(parts, isQuoted) {
 			all = append(all, parts...)
 		}

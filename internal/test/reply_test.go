@@ -68,6 +68,15 @@ func TestReplyOfEscapedQuotation(t *testing.T) {
 	assert.Equal(t, refused, sealed.ReplyOf(&ReplyError{Text: refused}).Detail)
 }
 
+// TestReplyOfNamesServer checks that an error stays readable if it names a
+// server that has also sent one of the messages.
+func TestReplyOfNamesServer(t *testing.T) {
+	st := Stanza{From: "example.com", Body: "Your connection will be closed"}
+	n := &Notification{Carried: []Carried{{Stanza: st}}}
+	const text = "dial push.example.com: connection refused"
+	assert.Equal(t, text, n.ReplyOf(errors.New(text)).Detail)
+}
+
 // errorWithCauses wraps any list of errors.
 type errorWithCauses []error
 
