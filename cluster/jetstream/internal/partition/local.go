@@ -235,6 +235,9 @@ func (l *Local) apply(ev push.Event, behind bool) (needed bool) {
 		// The event concerns the account, even if the log lacks its session.
 		return needed || s != nil && s.announced
 	case push.AccountRemoved:
+		// The log can know sessions from a time when there were registrations.
+		isAnnounced := func(s *localSession) bool { return s.announced }
+		needed = needed || slices.ContainsFunc(l.sessions[id.Account], isAnnounced)
 		delete(l.sessions, id.Account)
 	case push.SessionPresence:
 		if s != nil {

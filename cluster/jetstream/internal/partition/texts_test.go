@@ -43,3 +43,18 @@ func TestSnapshotDropsEarlierTexts(t *testing.T) {
 		assert.Equal(t, []string{"Jule"}, s.notified)
 	}
 }
+
+// A user switches push off, and then deletes her account. The log knows her
+// session, so it needs the removal although she has no registration.
+func TestRemovalEndsAnnouncedSessions(t *testing.T) {
+	account := julietsPhone.Account
+	removed := push.AccountRemoved{Account: account}
+	l := NewLocal()
+	l.Register(account, true, 1)
+	l.Events(push.SessionOpen{Session: julietsPhone}, false)
+	l.Register(account, false, 2)
+	assert.Equal(t, []push.Event{removed}, l.Events(removed, false))
+
+	l.Events(push.SessionOpen{Session: julietsPhone}, false)
+	assert.Empty(t, l.Events(removed, false), "the log does not know this session")
+}
