@@ -114,7 +114,9 @@ func (c *cli) erase(ctx context.Context, s *sqlstore.Store, account string,
 			_, err := saved.Remove(ctx, account, push.Key{})
 			return err
 		})
-		noteFailure(file, err)
+		if err != nil { // this must also reach a script that discards stdout
+			c.warn(fmt.Sprintf("%s may still contain the account: %v", file, err))
+		}
 	}
 	if !postgresName.MatchString(c.database) {
 		noteFailure("SQLite's log", c.emptyLog(ctx))
@@ -274,7 +276,8 @@ func (c *cli) undoPurge(ctx context.Context, s *sqlstore.Store, copied string) e
 		c.printf("%s back in the database; all others are unchanged\n",
 			words.Plural(n, "registration is", "registrations are"))
 		if n > 0 {
-			c.printf("For -older, the restored devices count as used now.\n")
+			c.printf("For -older, the restored devices count as used now. " +
+				"So can many others that enabled push in the same period.\n")
 			c.warn("an undo also restores phones that were switched off or reported lost " +
 				"after the purge; remove those again with `pushstore delete`")
 		}

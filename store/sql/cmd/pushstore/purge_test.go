@@ -135,7 +135,9 @@ func TestEraseNamesFolders(t *testing.T) {
 
 	t.Setenv("HOME", home)
 	write(t, file, "damaged")
-	assert.Contains(t, silently(t, "purge", "-account", juliet), file+" may still contain")
+	var stdout, stderr strings.Builder
+	require.NoError(t, run(t.Context(), []string{"purge", "-account", juliet}, &stdout, &stderr))
+	assert.Contains(t, stderr.String(), file+" may still contain")
 }
 
 func TestUndoFilesAreLimited(t *testing.T) {
