@@ -142,7 +142,8 @@ func requireHead(ms []*mod, folders []string) error {
 
 // updateWorkspace adds replace lines to go.work. If a module of this repository
 // requires another one, builds in this repository then use the local code of
-// the other module, and not the required version.
+// the other module, and not the required version. updateWorkspace also
+// completes go.work.sum.
 func updateWorkspace(ms []*mod) error {
 	said, err := output(exec.Command("go", "work", "edit", "-json"))
 	if err != nil {
@@ -169,7 +170,12 @@ func updateWorkspace(ms []*mod) error {
 			}
 		}
 	}
-	_, err = output(exec.Command("go", args...))
+	if _, err := output(exec.Command("go", args...)); err != nil {
+		return err
+	}
+	// "go doc" lists all modules, including those that no build needs. It would
+	// add their missing checksums to go.work.sum in each clone.
+	_, err = output(exec.Command("go", "list", "-m", "all"))
 	return err
 }
 

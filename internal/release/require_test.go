@@ -1,0 +1,42 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/fstest"
+)
+
+// TestWorkspaceSums checks that go.work.sum gets the checksum of a module that
+// no build needs.
+func TestWorkspaceSums(t *testing.T) {
+	const unused = "example.com/unused"
+	files := make(fstest.MapFS)
+	for name, text := range map[string]string{
+		"go.work": "go 1.26.0\nuse .\nreplace example.com/m v0.1.0 => ./\n",
+		"go.mod":  "module example.com/m\ngo 1.26.0\nrequire " + unused + " v1.0.0\n",
+
+		"proxy/" + unused + "/@v/v1.0.0.mod":  "module " + unused + "\n",
+		"proxy/" + unused + "/@v/v1.0.0.info": `{"Version": "v1.0.0"}`,
+	} {
+		files[name] = &fstest.MapFile{Data: []byte(text)}
+	}
+	dir := t.TempDir()
+	if err := os.CopyFS(dir, files); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(dir)
+	t.Setenv("GOWORK", filepath.Join(dir, "go.work"))
+	t.Setenv("GOPROXY", "file://"+filepath.Join(dir, "proxy"))
+	t.Setenv("GOSUMDB", "off")
+	t.Setenv("GOMODCACHE", t.TempDir())
+
+	if err := updateWorkspace(nil); err != nil {
+		t.Fatal(err)
+	}
+	sums, err := os.ReadFile("go.work.sum")
+	if err != nil || !strings.Contains(string(sums), unused) {
+		t.Errorf("go.work.sum is %q, error %v; want a line for %s", sums, err, unused)
+	}
+}
