@@ -55,7 +55,8 @@ func Example() {
 
 	// The server stores a message for her.
 	st, err := push.ParseStanza("id-1", []byte(
-		`<message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>`))
+		`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+			<body>Hi</body></message>`))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -108,7 +109,7 @@ func ExampleEngine_Handle() {
 
 	st := push.Stanza{
 		ID:    "m1",
-		From:  "romeo@example.net",
+		From:  "romeo@example.net/orchard",
 		To:    "juliet@example.com",
 		Class: push.ClassImportant,
 	}
@@ -154,7 +155,7 @@ func ExampleParseStanza() {
 // that the host can route the stanza afterwards.
 func ExampleReadStanza() {
 	rest := xml.NewDecoder(strings.NewReader(
-		`<message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>`))
+		`<message from="romeo@example.net/pda" to="juliet@example.com"><body>Hi</body></message>`))
 	start, err := rest.Token() // mellium's mux has read the start element
 	if err != nil {
 		log.Fatal(err)
@@ -174,7 +175,7 @@ func ExampleReadStanza() {
 	fmt.Println(copied.String())
 	// Output:
 	// message important juliet@example.com
-	// <message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>
+	// <message from="romeo@example.net/pda" to="juliet@example.com"><body>Hi</body></message>
 }
 
 // A host that has parsed a stanza itself calls Classify with the properties of
@@ -220,7 +221,12 @@ func ExampleResumption() {
 	}
 	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
 	phone := push.Key{Service: "push.example.net", Node: "n1"}
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net/orchard",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
 	for _, ev := range []push.Event{
 		push.SessionOpen{Session: session},
 		push.PushEnable{Session: session, Key: phone},
@@ -239,20 +245,18 @@ func ExampleResumption() {
 	// session c2s-17: normal time again: important notification sent
 }
 
-// muted is the host's list of muted contacts.
-type muted map[string]bool
+// muted contains the bare JIDs that each account has muted.
+type muted map[string][]string
 
-func (m muted) VetoStanza(_ *push.Registration, st push.Stanza) string {
-	if m[st.From] {
+func (m muted) VetoStanza(r *push.Registration, st push.Stanza) string {
+	sender, _, _ := strings.Cut(st.From, "/") // From includes the resource
+	if slices.Contains(m[r.Account], sender) {
 		return "muted by the user"
 	}
 	return ""
 }
 
-func (muted) VetoPublish(_ context.Context, n *push.Notification) string {
-	n.Unread = 0 // do not send the unread count
-	return ""
-}
+func (muted) VetoPublish(context.Context, *push.Notification) string { return "" }
 
 // A host can veto a notification, and give its own reason.
 func ExampleVetoer() {
@@ -260,7 +264,7 @@ func ExampleVetoer() {
 	engine, err := push.New(push.Config{
 		Host:      "example.com",
 		Publisher: acceptAll,
-		Veto:      muted{"paris@example.org": true},
+		Veto:      muted{"juliet@example.com": {"paris@example.org"}},
 	})
 	if err != nil {
 		log.Fatal(err)
@@ -278,7 +282,12 @@ func ExampleVetoer() {
 			log.Fatal(err)
 		}
 	}
-	st := push.Stanza{ID: "m1", From: "paris@example.org", Class: push.ClassImportant}
+	st, err := push.ParseStanza("m1", []byte(
+		`<message from="paris@example.org/tower" to="juliet@example.com" type="chat">
+			<body>Hi</body></message>`))
+	if err != nil {
+		log.Fatal(err)
+	}
 	d, err := engine.Handle(ctx, push.Offline{Account: session.Account, Stanza: st})
 	if err != nil {
 		log.Fatal(err)
@@ -340,12 +349,18 @@ func ExampleAccount() {
 	service := push.NewService(policy)
 	now := time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)
 	s := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net/orchard",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
 	var d push.Decision
 	for i, ev := range []push.Event{
 		push.SessionOpen{Session: s},
 		push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n1"}},
 		push.HibernationStart{Session: s},
-		push.StanzaQueued{Session: s, Stanza: push.Stanza{ID: "m1", Class: push.ClassImportant}},
+		push.StanzaQueued{Session: s, Stanza: st},
 	} {
 		account.Handle(ev, push.Facts{Now: now, Number: uint64(i + 1)}, &d)
 	}
@@ -480,7 +495,12 @@ func ExampleStore() {
 		log.Fatal(err)
 	}
 	defer engine.Close(ctx)
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net/orchard",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
 	d, err := engine.Handle(ctx, push.Offline{Account: session.Account, Stanza: st})
 	if err != nil {
 		log.Fatal(err)
@@ -562,7 +582,7 @@ func ExampleSessionRestored() {
 	}
 	st := push.Stanza{
 		ID:    "m1",
-		From:  "romeo@example.net",
+		From:  "romeo@example.net/orchard",
 		To:    "juliet@example.com",
 		Class: push.ClassImportant,
 	}
@@ -599,7 +619,12 @@ func ExampleEngine_Close() {
 	}
 	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
 	phone := push.Key{Service: "push.example.net", Node: "n1"}
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net/orchard",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
 	for _, ev := range []push.Event{
 		push.SessionOpen{Session: session},
 		push.PushEnable{Session: session, Key: phone},
@@ -789,7 +814,12 @@ func ExampleUnreadCounter() {
 	}
 	session := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
 	phone := push.Key{Service: "push.example.net", Node: "n1"}
-	st := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	st := push.Stanza{
+		ID:    "m1",
+		From:  "romeo@example.net/orchard",
+		To:    "juliet@example.com",
+		Class: push.ClassImportant,
+	}
 	for _, ev := range []push.Event{
 		push.SessionOpen{Session: session},
 		push.PushEnable{Session: session, Key: phone},
@@ -806,8 +836,8 @@ func ExampleUnreadCounter() {
 	// Output: 7 unread
 }
 
-// nodes stands for the session table of a cluster. It contains the
-// registrations with a session on another node, by account.
+// nodes stands for the session table of a server with several nodes. It
+// contains the registrations with a session on another node, by account.
 type nodes map[string][]push.Key
 
 func (n nodes) Elsewhere(_ context.Context, account string) ([]push.Key, error) {
@@ -840,7 +870,7 @@ func ExampleLiveness() {
 	}
 	st := push.Stanza{
 		ID:    "m1",
-		From:  "romeo@example.net",
+		From:  "romeo@example.net/orchard",
 		To:    "juliet@example.com",
 		Class: push.ClassImportant,
 	}

@@ -26,7 +26,8 @@ import (
 
 const (
 	juliet  = "juliet@example.com"
-	message = `<message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>`
+	message = `<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+		<body>Hi</body></message>`
 	enable  = `<iq type="set" id="1">
 		<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone"/></iq>`
 )
@@ -222,28 +223,45 @@ func TestServerOfEventsPageRaisesAgain(t *testing.T) {
 	})
 }
 
+// quietBot is a rule: the messages of the weather bot notify nobody.
+type quietBot struct{}
+
+func (quietBot) VetoStanza(_ *push.Registration, st push.Stanza) string {
+	sender, _, _ := strings.Cut(st.From, "/") // From includes the resource
+	if sender == "weather@example.net" {
+		return "the weather can wait"
+	}
+	return ""
+}
+
+func (quietBot) VetoPublish(context.Context, *push.Notification) string { return "" }
+
 func TestScenarios(t *testing.T) {
 	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
 	login := []push.Event{
 		push.SessionOpen{Session: phone},
 		push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: "phone"}},
 	}
-	hello := push.Stanza{
-		ID: "1", From: "romeo@example.net", To: phone.Account, Class: push.ClassImportant,
+	from := func(sender string) push.Event {
+		st := push.Stanza{ID: "1", From: sender, To: phone.Account, Class: push.ClassImportant}
+		return push.ArchiveAdded{Account: phone.Account, Stanza: st}
 	}
-	archived := push.ArchiveAdded{Account: phone.Account, Stanza: hello}
+	archived := from("romeo@example.net/orchard")
+	logout := push.SessionClose{Session: phone}
 	for _, c := range []struct {
 		name   string
 		events []push.Event
 		want   int
 	}{
 		{"connected", []push.Event{archived}, 0},
-		{"logged out", []push.Event{push.SessionClose{Session: phone}, archived}, 1},
+		{"logged out", []push.Event{logout, archived}, 1},
+		{"vetoed", []push.Event{logout, from("weather@example.net/bot")}, 0},
 		{"never queued", []push.Event{push.HibernationStart{Session: phone}, archived}, 1},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var recorder pushtest.Recorder
-			engine, err := push.New(push.Config{Host: "example.com", Publisher: &recorder})
+			config := push.Config{Host: "example.com", Publisher: &recorder, Veto: quietBot{}}
+			engine, err := push.New(config)
 			require.NoError(t, err)
 			defer engine.Close(t.Context())
 			for _, event := range slices.Concat(login, c.events) {

@@ -34,7 +34,8 @@ func Example() {
 	// A message arrives, and the server stores it offline. With an archive, the
 	// second argument of Message would be the message's ID there.
 	message := pushhost.XML(
-		`<message from="romeo@example.net" to="juliet@example.com"><body>Hi</body></message>`)
+		`<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
+			<body>Hi</body></message>`)
 	host.Message("juliet@example.com", "", message)
 	host.Offline("juliet@example.com", message)
 	if err := host.Close(context.Background()); err != nil { // waits for the notification
