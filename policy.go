@@ -112,7 +112,8 @@ type Policy struct {
 	//
 	// SkipPlain suppresses silent wake-ups, which are the notifications for
 	// stanzas of ClassPlain. By default, a hibernated device is woken silently
-	// for some of these stanzas. See
+	// for some of these stanzas. The end of a call wakes a ringing device even
+	// with SkipPlain. See
 	// https://github.com/xmpp-push/push/blob/main/docs/rules.md#silent-wake-ups.
 	SkipPlain bool
 	// WakeForAll makes every stanza of ClassPlain wake devices silently,
@@ -672,6 +673,10 @@ func (p *Policy) set(s setting.Pair) (string, error) {
 	}
 	name, f, err := setting.Find(p, s.Name)
 	if err != nil {
+		if ours := fromProsody(s.Name); ours != "" {
+			err = fmt.Errorf("unknown setting %.64q; instead of this setting of Prosody, use %s",
+				s.Name, ours)
+		}
 		return "", err
 	}
 	switch name {
@@ -694,6 +699,29 @@ func (p *Policy) set(s setting.Pair) (string, error) {
 		return name, turnOff(name, f)
 	}
 	return name, nil
+}
+
+// prosodySettings maps the settings of Prosody's mod_cloud_notify and
+// mod_smacks to ours.
+var prosodySettings = map[string]string{
+	"push_notification_with_body":      "IncludeBody",
+	"push_notification_with_sender":    "IncludeSender",
+	"push_notification_important_body": "StandIn",
+	"push_max_errors":                  "MaxErrors",
+	"push_max_devices":                 "MaxRegistrations",
+	"push_max_hibernation_timeout":     "MaxResume",
+	"smacks_max_ack_delay":             "pushhost.Host.AckTimeout in the server's code",
+}
+
+// fromProsody returns our name for a setting of Prosody, or "". The name may
+// lack "push_", which SetEnv can have removed as its prefix.
+func fromProsody(name string) string {
+	for theirs, ours := range prosodySettings {
+		if setting.Same(name, theirs) || setting.Same("push_"+name, theirs) {
+			return ours
+		}
+	}
+	return ""
 }
 
 // turnOff gives f, the field of a Policy with this name, a value that turns the
