@@ -326,7 +326,8 @@ type RoomMessage struct {
 //
 // If the host raises ArchiveAdded or StanzaQueued for a marker or a message
 // that the user has sent, this has the same effect. The host then need not
-// raise Displayed.
+// raise Displayed. Typing (<composing/>) counts as such a message. Receipts,
+// <active/>, messages sent late and OMEMO 2 messages without a body do not.
 //
 // In rooms, raise Displayed when the user has read the room, and ArchiveAdded
 // when the user sends a message there. Without these events, the room is only

@@ -252,3 +252,26 @@ func TestDefaultsOnPages(t *testing.T) {
 		}
 	}
 }
+
+// TestSilences checks that each row in the table of silences begins with
+// reasons as the log prints them.
+func TestSilences(t *testing.T) {
+	table := findAll(t, "rules.md", `(?s)\| reason \|.*?---\|\n(.*?)\n\n`)[0][1]
+	for row := range strings.Lines(table) {
+		for token := range strings.SplitSeq(strings.Split(row, "|")[1], ",") {
+			token = strings.Trim(token, " `")
+			var reason push.Reason
+			err := reason.UnmarshalText([]byte(token))
+			if err != nil || reason.String() != token || reason.Notifies() {
+				t.Errorf("rules.md lists %q, which is not the reason of a silence", token)
+			}
+		}
+	}
+}
+
+// TestChangelog checks that the commits in .ci/promised have their headings.
+func TestChangelog(t *testing.T) {
+	for _, m := range findAll(t, "../.ci/promised", `(?m)^\w+=(\w+)$`) {
+		findAll(t, "CHANGELOG.md", `(?m)^## After \d{4}-\d\d-\d\d \d\d:\d\d \(`+m[1])
+	}
+}
