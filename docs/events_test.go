@@ -28,7 +28,7 @@ const (
 	juliet  = "juliet@example.com"
 	message = `<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
 		<body>Hi</body></message>`
-	enable  = `<iq type="set" id="1">
+	enable = `<iq type="set" id="1">
 		<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone"/></iq>`
 )
 
