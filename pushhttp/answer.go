@@ -123,6 +123,8 @@ func (f *delivery) outcome() (word, *line) {
 	switch {
 	case l.accepted() && l.class == push.ClassPlain:
 		return wokenWord, l
+	case l.reason == push.ReasonRead && f.of.kind == kindRequest:
+		return requestAnsweredWord, l
 	case l.reason == push.ReasonRead && f.here:
 		return readHereWord, l
 	case l.kind == isDrop:

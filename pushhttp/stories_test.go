@@ -441,3 +441,23 @@ func TestEchoIsExplained(t *testing.T) {
 		assert.Contains(t, plain(o.lookUp("motd3").body), "comes again each time the app connects")
 	})
 }
+
+// The event does not say on which device the user has answered a request.
+func TestAnsweredRequestIsExplained(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWith(t, push.Config{Policy: push.Policy{DelayImportant: true}})
+		defer s.stop()
+		id := s.asleep("juliet@example.com", push.Key{Service: "push.example.net", Node: "n"})
+		s.raise(push.StanzaQueued{Session: id, Stanza: push.Stanza{
+			ID:      "request1",
+			From:    "mira@example.net",
+			Kind:    push.KindPresence,
+			Class:   push.ClassImportant,
+			Content: push.ContentSubscription,
+		}})
+		s.raise(push.ChatChanged{Account: id.Account, Chat: "mira@example.net", Answered: true})
+		time.Sleep(time.Minute)
+		o := &operator{t: t, s: s}
+		assert.Contains(t, plain(o.lookUp("request1").body), "The user answered the request")
+	})
+}

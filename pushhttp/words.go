@@ -55,6 +55,10 @@ var (
 			"or the sender may have sent the same message twice.",
 		next: "Look at the earlier messages on the user’s page.",
 	}
+	requestAnsweredWord = word{
+		mark: MarkRead,
+		text: "The user answered the request before {device} got a notification.",
+	}
 	readHereWord = word{
 		mark: MarkFetched,
 		text: "The user read the message on {device}, so it no longer needed a notification.",
