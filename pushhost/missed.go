@@ -341,8 +341,11 @@ func (s *Session) confirmInherited(marker push.Displayed) {
 		return
 	}
 	var ids []string
+	marked := list[last]
 	for _, o := range list[:last+1] {
-		if o.queuedFor == list[last].queuedFor && isInChat(o) {
+		// The client can have a room's message from the history, which lacks
+		// the private messages.
+		if o.queuedFor == marked.queuedFor && isInChat(o) && o.Type == marked.Type {
 			ids = append(ids, o.ID)
 			s.noteReceived(o.ID)
 		}

@@ -471,3 +471,31 @@ func TestMarkerAfterLostAck(t *testing.T) {
 		})
 	}
 }
+
+// The phone gets a room's message from the history, before it is recognised.
+// Its marker says nothing about a private message in the old connection.
+func TestRoomMarkerLeavesPrivateMessage(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		old := w.phone("phone")
+		join(old, "juliet")
+		private := el(`<message type="chat" from="%s/romeo" to="%s/phone" id="p"><body>Psst</body>`+
+			`<x xmlns="http://jabber.org/protocol/muc#user"/></message>`, room, juliet)
+		for _, m := range []pushhost.XML{private, said("romeo", "g", "Hi")} {
+			w.Message(juliet, "", m)
+			old.ToClient(m)
+		}
+		time.Sleep(10 * time.Second)
+
+		s := w.login("other")
+		join(s, "juliet")
+		s.ToClient(el(`<message type="groupchat" from="%s/romeo" id="g"><body>Hi</body>`+
+			`<delay xmlns="urn:xmpp:delay" from=%[1]q stamp="2000-01-01T00:00:00Z"/></message>`, room))
+		s.FromClient(ack(2))
+		s.FromClient(enable("phone"))
+		w.want()
+		s.FromClient(el(`<message type="groupchat" to=%q>`+
+			`<displayed xmlns="urn:xmpp:chat-markers:0" id="g"/></message>`, room))
+		time.Sleep(time.Minute)
+		w.want("phone")
+	})
+}
