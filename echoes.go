@@ -25,7 +25,8 @@ type series struct {
 	pending bool
 	// sent is set from then until the next login.
 	sent bool
-	// acknowledged is set if the device has acknowledged stanzas since loginAt.
+	// acknowledged is set if the device has acknowledged stanzas since the login
+	// that followed the latest notification. Later logins may be other clients'.
 	acknowledged bool
 }
 
@@ -90,6 +91,10 @@ func (q *inquiry) followsLogin(s *series, st *Stanza) bool {
 	}
 	if q.f.Now.Sub(fromSeconds(s.loginAt)) <= echoTime {
 		return true
+	}
+	// The host may have reported the message when it arrived.
+	if at := q.r.arrivalOf(q.identity(st)); at >= s.loginAt {
+		return fromSeconds(at).Sub(fromSeconds(s.loginAt)) <= echoTime
 	}
 	// A monitoring bot repeats its warnings without any login.
 	if st.isAnnouncement(q.account) && !addr.IsDomain(st.From) {
@@ -181,10 +186,13 @@ func (a *Account) countLogin(now time.Time) {
 
 // beginRound records a login.
 func (s *series) beginRound(now time.Time) {
-	if s.sent && s.rounds < maxRounds {
-		s.rounds++
+	s.loginAt = toSeconds(now)
+	if !s.sent {
+		return
 	}
 	s.sent = false
-	s.loginAt = toSeconds(now)
 	s.acknowledged = false
+	if s.rounds < maxRounds {
+		s.rounds++
+	}
 }

@@ -525,8 +525,14 @@ func (a *accountState) freeTag() (tag uint8) {
 		}
 	}
 	for _, s := range a.sessions {
-		for m := range s.messagesToPassOn {
-			m.sentTo.remove(tag)
+		for _, o := range s.peek().missed {
+			o.message.sentTo.remove(tag)
+		}
+		// The server can pass these messages on when s ends.
+		for i := range s.entries {
+			if m := s.entries[i].message; m != nil {
+				m.sentTo.remove(tag)
+			}
 		}
 	}
 	return tag
