@@ -423,6 +423,9 @@ func (a *Account) inherit(r *registration, e *Effects) {
 			r.notified = o.notified
 			r.deliveries = o.deliveries
 		}
+		if len(r.series()) == 0 && len(o.series()) > 0 {
+			r.ensureRare().series = o.series()
+		}
 	}
 }
 

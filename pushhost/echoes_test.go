@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -76,5 +78,23 @@ func TestStoredAgainAfterEachLogin(t *testing.T) {
 			old.Close()
 			w.Offline(juliet, m)
 		}
+	})
+}
+
+// With Push 2.0, each new resource replaces the device's registration.
+func TestGreetingWithNewResources(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		for i, resource := range []string{"a", "b", "c", "d", "e"} {
+			s := w.login(resource)
+			s.FromClient(el(`<iq type="set" id="e"><enable xmlns="urn:xmpp:push2:0">` +
+				`<service>push.example.net</service><client>token</client>` +
+				`<match profile="urn:xmpp:push2:match:important">` +
+				`<send xmlns="urn:xmpp:push2:send:notify-only:0"/></match></enable></iq>`))
+			w.Message(juliet, "", notice("chat", i))
+			s.ToClient(notice("chat", i))
+			s.Close()
+			time.Sleep(time.Minute)
+		}
+		require.Len(w, w.service.Take(), 3)
 	})
 }
