@@ -97,7 +97,7 @@ func (q *inquiry) followsLogin(s *series, st *Stanza) bool {
 		return fromSeconds(at).Sub(fromSeconds(s.loginAt)) <= echoTime
 	}
 	// A monitoring bot repeats its warnings without any login.
-	if st.isAnnouncement(q.account) && !addr.IsDomain(st.From) {
+	if st.isAnnouncement(q.account) && !addr.IsServer(st.From) {
 		return false
 	}
 	// A server can take hours to notice that a connection is dead. The stanzas

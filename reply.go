@@ -377,7 +377,7 @@ func (n *Notification) messages(text string) []string {
 	for i := range n.Carried {
 		st := &n.Carried[i].Stanza
 		parts := []string{st.Body, st.XML}
-		if !addr.IsDomain(st.From) { // ordinary errors name servers too
+		if !addr.IsServer(st.From) { // ordinary errors name servers too
 			parts = append(parts, st.From, addr.Bare(st.From))
 		}
 		if slices.ContainsFunc(parts, isQuoted) {

@@ -744,7 +744,7 @@ func (st *Stanza) isTextOfServer(account string) bool {
 	if !isText || st.Kind != KindMessage {
 		return false
 	}
-	return st.From == addr.Domain(account) || addr.IsDomain(st.From) && st.text() != ""
+	return st.From == addr.Domain(account) || addr.IsServer(st.From) && st.text() != ""
 }
 
 // isPartOfChat reports whether a plain stanza comes from what people do in a

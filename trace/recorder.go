@@ -55,8 +55,9 @@ type RecorderConfig struct {
 	// If zero, the operating system decides.
 	Sync time.Duration
 	// Bodies records the text of messages. If Bodies is false, the text is
-	// replaced by other text of about the same length. This does not change the
-	// decisions of a replay.
+	// replaced by other text of about the same length. The text of a headline
+	// or of a server's message becomes a token, as with Options. This does not
+	// change the decisions of a replay.
 	Bodies bool
 	// Options records the values of publish options. These values can be
 	// secrets of the push services. If Options is false, each value is replaced

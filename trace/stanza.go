@@ -172,14 +172,14 @@ func (w *Writer) message(x *xmlWriter, st *push.Stanza, ns string) {
 	body := st.Body
 	if d.Hidden != "" {
 		x.open("spoiler", "xmlns", "urn:xmpp:spoiler:0")
-		x.b.WriteString(w.body(body))
+		x.b.WriteString(w.body(st, body))
 		x.close("spoiler")
 		body = d.Hidden
 	}
 	if body == "" && content == push.ContentText {
 		body = "x" // a host can create a text message without a body
 	}
-	x.body(w.body(body), fallbackFor)
+	x.body(w.body(st, body), fallbackFor)
 	if st.OriginID != "" {
 		x.empty("origin-id", "xmlns", "urn:xmpp:sid:0", "id", st.OriginID)
 	}

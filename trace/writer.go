@@ -11,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/redact"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -412,23 +413,28 @@ func (w *Writer) queue(sts []push.Stanza) []stanza {
 	return q
 }
 
-// body returns the text of a message, escaped for XML. If the Writer must not
-// record bodies, the result is a row of x characters. Their number is the
-// length of the body rounded up to 1, 4, 16, 64, 256, 1024 or 2048. A longer
-// body also becomes 2048 characters.
-func (w *Writer) body(s string) string {
-	if s == "" {
+// body returns the text s of the message st, escaped for XML. If the Writer
+// must not record bodies, the result is usually a row of x characters. Their
+// number is the length of the body rounded up to 1, 4, 16, 64, 256, 1024 or
+// 2048. A longer body also becomes 2048 characters.
+func (w *Writer) body(st *push.Stanza, s string) string {
+	switch {
+	case s == "":
 		return ""
+	case w.bodies:
+		return string(stanzaxml.AppendEscaped(nil, s))
+	case redact.MayBeGreeting(st): // a replay must see which texts are equal
+		return greetingMask.token(s)
 	}
-	if !w.bodies {
-		n := 1
-		for n < len(s) && n < 2048 {
-			n *= 4
-		}
-		return strings.Repeat("x", min(n, 2048))
+	n := 1
+	for n < len(s) && n < 2048 {
+		n *= 4
 	}
-	return string(stanzaxml.AppendEscaped(nil, s))
+	return strings.Repeat("x", min(n, 2048))
 }
+
+// greetingMask is the Mask of the method body.
+var greetingMask = NewMask()
 
 // isReadable reports whether a Reader accepts the JID s.
 func isReadable(s string) bool {

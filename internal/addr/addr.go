@@ -326,5 +326,5 @@ func (from WrongSender) Error() string {
 		"has registered, so tell its operator", WrongSenderText, string(from))
 }
 
-// IsDomain reports whether an address has neither a local part nor a resource.
-func IsDomain(address string) bool { return address != "" && !strings.ContainsAny(address, "@/") }
+// IsServer reports whether an address has a domain, but no local part.
+func IsServer(address string) bool { return address != "" && !strings.Contains(Bare(address), "@") }

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
@@ -72,6 +73,8 @@ func stanza(st *push.Stanza, account string, nicks Nicks) {
 	if st.Details != nil {
 		d = *st.Details
 	}
+	// A snapshot redacts the stanzas of the log once more.
+	hasChecksum := isChecksum(d.Hidden) && (st.Body == "" || st.Body == removed)
 	text := st.Body
 	if d.Hidden != "" {
 		text += "\n" + d.Hidden
@@ -83,11 +86,11 @@ func stanza(st *push.Stanza, account string, nicks Nicks) {
 		st.Body = ""
 	}
 	st.XML = ""
-	if text == "" {
+	if text == "" || hasChecksum {
 		return
 	}
 	kept := keptOf(text, st, knownNicks(st, account, nicks))
-	if mayBeGreeting(st) {
+	if MayBeGreeting(st) {
 		kept = checksum(text)
 	}
 	if d.Hidden != kept {
@@ -96,19 +99,29 @@ func stanza(st *push.Stanza, account string, nicks Nicks) {
 	}
 }
 
-// mayBeGreeting reports whether st is a headline or a server's own message. The
+// MayBeGreeting reports whether st is a headline or a server's own message. The
 // rules compare the texts of these, to find one that each login provokes.
-func mayBeGreeting(st *push.Stanza) bool {
+func MayBeGreeting(st *push.Stanza) bool {
 	if st.Type == push.MessageGroupchat {
 		return false
 	}
-	return st.Content == push.ContentHeadline || addr.IsDomain(st.From)
+	return st.Content == push.ContentHeadline || addr.IsServer(st.From)
 }
 
 // checksum returns what stands for the text of a greeting. It has only one byte
 // of a hash, so that nobody can find a text by trying, not even a short code.
 func checksum(text string) string {
 	return removed + strconv.Itoa(int(sha256.Sum256([]byte(text))[0]))
+}
+
+// isChecksum reports whether s is a result of checksum.
+func isChecksum(s string) bool {
+	number, ok := strings.CutPrefix(s, removed)
+	if !ok {
+		return false
+	}
+	_, err := strconv.ParseUint(number, 10, 8)
+	return err == nil
 }
 
 // knownNicks returns the user's nicknames in the chat of st. Some can be empty.
