@@ -500,7 +500,9 @@ func (s *strictSession) update(ev Event, reason Reason, hasStanzas bool) {
 }
 
 func (c *eventCheck) checkStanza(st *Stanza) {
-	c.checkJID("a stanza's from", st.From)
+	if _, err := addr.Routed(st.From); err != nil { // a sender must stay out of logs
+		c.report("jid", "a stanza's from is not a JID; the stanza has the ID %q", cutID(st.ID))
+	}
 	c.checkJID("a stanza's to", st.To)
 	if st.ID == "" {
 		c.report("stanza-without-id", "a stanza has no ID; "+

@@ -57,6 +57,8 @@ type Stanza struct {
 	//
 	// The text of a spoiler (XEP-0382) must not be shown, so its Body is the
 	// hint, or empty. For a form without a text, Body is the form's title.
+	// ParseStanza leaves Body empty for an encrypted correction or reaction,
+	// whose body only says that it is encrypted.
 	Body string
 	// XML is the XML of the stanza, which is one element. It is used only for
 	// clients that ask for the encrypted stanza (Push 2.0). If XML is empty or

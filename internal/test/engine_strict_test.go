@@ -70,7 +70,7 @@ func TestStrict(t *testing.T) {
 			Displayed{Account: "Juliet@Example.com", Chat: "Romeo@Example.net"}}, "", ""},
 		"account is a full JID":                             {[]Event{Offline{Account: juliet + "/phone", Stanza: message("m1")}}, "jid", "bare JID"},
 		"account is not a JID":                              {[]Event{Offline{Account: "juliet@@", Stanza: message("m1")}}, "jid", "is not a JID"},
-		"invalid sender":                                    {[]Event{Offline{Account: juliet, Stanza: odd}}, "jid", "romeo@@"},
+		"invalid sender":                                    {[]Event{Offline{Account: juliet, Stanza: odd}}, "jid", "a stanza's from"},
 		"service not normalized":                            {[]Event{open, PushEnable{Session: s, Key: Key{Service: "Push.Example.net"}}}, "jid", "its service"},
 		"JID of another account":                            {[]Event{SessionOpen{Session: s, JID: "romeo@example.com/phone"}}, "jid", "not a full JID of account"},
 		"bare JID of a session":                             {[]Event{SessionOpen{Session: s, JID: juliet}}, "jid", "not a full JID"},

@@ -111,9 +111,7 @@ func checkPlaces(t *testing.T, app string, policy Policy) {
 
 	s := sleepInRoom(host, double.MarkedRequests[app])
 	const invalid = `<message from="zqsender x@example.net"><body>zqtext</body></message>`
-	_, err = ParseStanza("", []byte(invalid))
-	fmt.Fprintln(places["log"], err)
-	for i, text := range double.MarkedStanzas() {
+	for i, text := range append(double.MarkedStanzas(), invalid) {
 		if strings.HasPrefix(text, "<message") {
 			id := fmt.Sprint("a", i)
 			text = string(pushhost.AddStanzaID([]byte(text), account, id))
