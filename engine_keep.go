@@ -273,6 +273,7 @@ func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) int {
 	for pass := 1; ; pass++ {
 		began := time.Now()
 		left := 0
+		var outdated, unsent []*line.Task
 		for en := range e.accounts {
 			if !en.stored.isDue && !e.mustUpdateSnapshot(en) {
 				continue
@@ -283,9 +284,20 @@ func (e *Engine) updateSnapshots(ctx context.Context, limit time.Duration) int {
 				l.writeFails = 0
 			}
 			e.updateSnapshot(en)
-			if en.writeSlot != nil && en.hasUnsent() { // the time may not suffice for all
-				en.writeSlot.MoveToFront()
+			switch {
+			case en.writeSlot == nil:
+			case en.hasUnsent():
+				unsent = append(unsent, en.writeSlot)
+			case en.stored.exists:
+				// The write is needed anyway, so it also stores the history.
+				en.stored.forHistory = en.hasHistory(e.now())
+				outdated = append(outdated, en.writeSlot)
 			}
+		}
+		// The time may not suffice for all. Unsent notifications end up first,
+		// and then the snapshots that can repeat a sent one.
+		for _, slot := range slices.Concat(outdated, unsent) {
+			slot.MoveToFront()
 		}
 		if left == 0 {
 			return 0

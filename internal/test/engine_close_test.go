@@ -827,6 +827,30 @@ func TestCloseSkipsStoredAccounts(t *testing.T) {
 	})
 }
 
+// Some notifications are sent while the Keeper stores them. It has no time for
+// all histories, but must update these snapshots, or their phones ring twice.
+func TestCloseUpdatesSnapshotsBeforeHistories(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: acceptAfter(250 * time.Millisecond)}
+		store := double.NewStore(oneAtATime(15*time.Millisecond, "Keep"))
+		e := newEngine(t, Config{
+			Publisher: &svc, Store: store.Full(), Keep: KeepNone,
+			Policy: Policy{ServiceInFlight: 8},
+		})
+		all := users(600)
+		sleeping(t, e, all[200:]...)
+		pass(time.Minute)
+		svc.Take()
+		raise(t, e, message("m1"), all[:200]...)
+		_ = closeWithin(t, e, 8*time.Second)
+
+		e = newEngine(t, Config{Publisher: &svc, Store: store.Store})
+		pass(time.Minute)
+		closeAtOnce(t, e)
+		assert.ElementsMatch(t, all[:200], accounts(svc.Take()))
+	})
+}
+
 // oneAtATime returns a Hook for a database with one connection, in which each
 // call of the given method takes d.
 func oneAtATime(d time.Duration, slowMethod string) double.Hook {
