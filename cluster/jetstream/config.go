@@ -19,9 +19,12 @@ import (
 type Config struct {
 	// Conn is the connection to NATS with JetStream. The caller closes it after
 	// the Node. It should reconnect without a limit (nats.MaxReconnects(-1)).
-	// Join then also sets its option IgnoreAuthErrorAbort, and the Node makes
-	// it reconnect if its server has been silent for five seconds. Under load,
-	// that also needs the option nats.FlusherTimeout(5*time.Second).
+	// Join then also sets its option IgnoreAuthErrorAbort.
+	//
+	// The Node makes such a connection reconnect if its server has been silent
+	// for five seconds. The caller's own pending requests then fail. Also set
+	// nats.FlusherTimeout(5*time.Second), because a write to a full socket
+	// delays the reconnection until that timeout.
 	Conn *nats.Conn
 	// Node is the name of this server in the cluster. It must be unique among
 	// running nodes, and should stay the same after a restart. It consists of

@@ -57,7 +57,8 @@ func (n *Node) keepReconnecting() {
 // (nats.Conn.processPingTimer).
 //
 // The connection belongs to the host. So watchServer leaves it alone if failed
-// attempts could close it for ever, or if there can be no other server.
+// attempts could close it for ever, or if there can be no other server. A
+// single address does not show that, because it can lead to a load balancer.
 func (n *Node) watchServer() {
 	o := &n.conn.Opts
 	if !o.AllowReconnect || o.MaxReconnect >= 0 || o.InProcessServer != nil {

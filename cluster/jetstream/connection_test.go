@@ -1,11 +1,15 @@
 package jetstream
 
 import (
+	"bufio"
 	"fmt"
+	"io"
+	"net"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -104,4 +108,34 @@ func TestIdleServerIsNotSilent(t *testing.T) {
 	t.Parallel()
 	n := fakeNode(t.Context(), plain(t))
 	assert.False(t, n.isServerSilent())
+}
+
+// backloggedServer is a NATS server whose answers to pings wait behind its
+// messages. It sends one message a second, and then hangs.
+type backloggedServer struct{ messages int }
+
+func (s backloggedServer) InProcessConn() (net.Conn, error) {
+	client, conn := net.Pipe()
+	go func() {
+		fmt.Fprint(conn, "INFO {}\r\n")
+		_, _ = bufio.NewReader(conn).ReadString('\n') // CONNECT
+		go func() { _, _ = io.Copy(io.Discard, conn) }()
+		fmt.Fprint(conn, "PONG\r\n")
+		for range s.messages {
+			time.Sleep(time.Second)
+			fmt.Fprint(conn, "MSG host 1 0\r\n\r\n")
+		}
+	}()
+	return client, nil
+}
+
+func TestBusyServerIsNotSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, err := nats.Connect("", nats.InProcessServer(backloggedServer{messages: 4}))
+		require.NoError(t, err)
+		defer conn.Close()
+		n := fakeNode(t.Context(), conn)
+		assert.False(t, n.isServerSilent())
+		assert.True(t, n.isServerSilent(), "after the last message")
+	})
 }
