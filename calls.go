@@ -163,9 +163,9 @@ func (a *Account) anyCallEntry(st *Stanza, match func(recentStanza) bool) bool {
 // callerHashes returns the values that the field chat can have in the entries
 // for calls of the sender of st. An occupant of a room is known by the full
 // JID. But only a message can show that it comes from an occupant (XEP-0045
-// §7.5). The IQs of the same call do not.
+// §7.5). The IQs of the same call do not, so their entries have the bare JID.
 func (a *Account) callerHashes(st *Stanza) [2]uint32 {
-	return [2]uint32{a.shortHash(st.sender()), a.shortHash(st.From)}
+	return [2]uint32{a.shortHash(addr.Bare(st.From)), a.shortHash(st.From)}
 }
 
 // isCall reports whether n is the entry of a call.
