@@ -36,6 +36,10 @@ import (
 // ctx has ended, even if the host's code hangs. If the error lists 100,000
 // accounts, Close needs a fifth of a second more.
 //
+// Close makes at most 64 writes at a time, not counting accounts whose calls
+// have hung for Config.StoreTimeout. After Close has returned, the Engine calls
+// nothing but the Logger.
+//
 // The Publisher must receive replies until Close returns. So close the Engine
 // first, and then the streams on which the replies arrive. Further calls of
 // Close wait for the first one and return nil, or the error of ctx.

@@ -127,9 +127,10 @@ func (n *Notification) MarshalXML(e *xml.Encoder, _ xml.StartElement) error {
 }
 
 // PublishIQ is only for an adapter for mellium.im/xmpp. It is the IQ stanza
-// that publishes a notification. It is sent from the server's domain to the
-// Notification's Service. Its ID cannot be guessed. The other fields of IQ are
-// ignored. Writing it without a Notification is an error.
+// that publishes a notification. The caller must set From to the server's
+// domain, To to the Notification's Service, and ID to a value that cannot be
+// guessed. The other fields of IQ are ignored. Writing a PublishIQ without a
+// Notification is an error.
 type PublishIQ struct {
 	stanza.IQ
 	Notification *Notification

@@ -171,6 +171,9 @@ type Config struct {
 	// calls. Further calls wait, and their time begins when they start. If a
 	// hook times out, it is not called for the events of that account that were
 	// waiting. The Logger gets a warning whenever an answer is missing.
+	//
+	// After more than 32 calls of a hook have timed out, the Engine skips that
+	// hook while all its slots are in use.
 	HookTimeout time.Duration
 	// StoreTimeout limits each call to the Store. If zero, the default of 30
 	// seconds is used.
@@ -497,6 +500,8 @@ type Liveness interface {
 // Vetoer is an optional hook that can suppress notifications, for example from
 // muted contacts. Its methods return the reason for a veto, or "" to let the
 // notification pass.
+//
+// A Vetoer cannot hasten a notification, or cause one that the rules omit.
 type Vetoer interface {
 	// VetoStanza is called during Handle for each stanza and registration that
 	// the rules would notify, possibly from several goroutines. It must not

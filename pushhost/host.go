@@ -367,6 +367,10 @@ func (h *Host) Wait(ctx context.Context, account string) error {
 // has refused messages or removals during an outage, and still refuses them.
 // With Config.Strict, the error also contains the mistakes of the server, and
 // then wraps [push.ErrMisuse].
+//
+// Strict can blame a correct server only if no push service has replied since
+// the start, or no client has acknowledged anything. These cases look like a
+// server that does not pass on replies or acknowledgements.
 func (h *Host) Close(ctx context.Context) error {
 	if h.isOff() {
 		return nil
