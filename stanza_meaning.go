@@ -1,0 +1,686 @@
+package push
+
+import (
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/enum"
+	"github.com/xmpp-push/push/internal/words"
+)
+
+// This part determines the content and the class of a stanza from its features.
+
+// Content says what a stanza is about.
+type Content uint8
+
+const (
+	// ContentNone is anything without another Content, such as a chat state or
+	// an unknown stanza.
+	ContentNone Content = iota
+	// ContentText is a message with text.
+	ContentText
+	// ContentEncrypted is an encrypted message (XEP-0384, XEP-0373, XEP-0027).
+	ContentEncrypted
+	// ContentCall is an incoming call (XEP-0353 propose, XEP-0482 invite).
+	ContentCall
+	// ContentInvitation is an invitation to a room (XEP-0249, XEP-0045 §7.8).
+	ContentInvitation
+	// ContentFile is a shared file or link without text (XEP-0447, XEP-0385,
+	// XEP-0066).
+	ContentFile
+	// ContentSubscription is a request to see the user's presence (RFC 6121
+	// §3.1).
+	ContentSubscription
+	// ContentCallEnd says that a call has ended, or that somebody has answered
+	// it (XEP-0353, XEP-0482).
+	ContentCallEnd
+	// ContentCorrection is a correction of an earlier message (XEP-0308).
+	ContentCorrection
+	// ContentRetraction is a retraction of an earlier message (XEP-0424).
+	ContentRetraction
+	// ContentModeration is a room's retraction of an occupant's message
+	// (XEP-0425).
+	ContentModeration
+	// ContentReaction is a reaction to a message (XEP-0444).
+	ContentReaction
+	// ContentKeyTransport is an OMEMO key, or an encrypted chat state, receipt
+	// or marker.
+	ContentKeyTransport
+	// ContentSubject is a room's subject.
+	ContentSubject
+	// ContentDisplayed is a marker, which says that a message was seen
+	// (XEP-0333, XEP-0490).
+	ContentDisplayed
+	// ContentReceipt is a delivery receipt (XEP-0184).
+	ContentReceipt
+	// ContentSent is a message that the user sent on another device (XEP-0280).
+	ContentSent
+	// ContentHeadline is a message of type headline (RFC 6121 §5.2.2).
+	ContentHeadline
+	// ContentError is an error, such as an undelivered message (RFC 6120 §8.3).
+	ContentError
+	// ContentEvent is an event of a pubsub node (XEP-0060), such as a PEP event
+	// (XEP-0163).
+	ContentEvent
+	// ContentReactionRemoval is the removal of all reactions of the sender to a
+	// message (XEP-0444 §3.2).
+	ContentReactionRemoval
+	// ContentAttention is a request for attention without a text (XEP-0224).
+	ContentAttention
+	// ContentConfirmation is a request to confirm a login (XEP-0070).
+	ContentConfirmation
+	// ContentRelayed is a notification for another app on the user's phone
+	// (UnifiedPush).
+	ContentRelayed
+	// ContentPush is a publish to a push service, which was addressed to the
+	// user.
+	ContentPush
+	// ContentRoutine is an IQ that needs no prompt answer, such as a result, an
+	// error, a ping or a roster push.
+	ContentRoutine
+	// ContentStanding says that the user was removed from a room, that a room
+	// was destroyed, or that a contact has accepted a request.
+	ContentStanding
+)
+
+var contents = []string{
+	"none", "text", "encrypted", "call", "invitation", "file", "subscription", "call-end",
+	"correction", "retraction", "moderation", "reaction",
+	"key-transport", "subject", "displayed", "receipt", "sent", "headline", "error", "event",
+	"reaction-removal", "attention", "confirmation", "relayed", "push", "routine", "standing",
+}
+
+// String returns the content's token.
+func (c Content) String() string { return enum.Token("content", contents, c) }
+
+// MarshalText returns the same token as String.
+func (c Content) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
+
+// UnmarshalText is the inverse of MarshalText. An unknown token is an error.
+func (c *Content) UnmarshalText(text []byte) error {
+	return enum.Read("content", contents, c, text)
+}
+
+// Class returns the class of stanzas with this content. The rules can treat
+// three kinds of plain stanzas as important: a correction in a room that
+// mentions the user, a reaction to a message of the user, and a headline with a
+// text that is not from a stranger.
+func (c Content) Class() Class {
+	switch c {
+	case ContentCall:
+		return ClassUrgent
+	case ContentText, ContentEncrypted, ContentInvitation, ContentFile, ContentSubscription,
+		ContentAttention, ContentConfirmation, ContentRelayed:
+		return ClassImportant
+	default:
+		return ClassPlain
+	}
+}
+
+// Features is only for an adapter with an XML parser of its own. It holds the
+// properties of a stanza that determine its Content and its Class. For a carbon
+// copy, all fields except Carbon describe the message that the copy contains. A
+// copy that is not from the account is an ordinary message (XEP-0280 §11).
+type Features struct {
+	// Kind says whether the stanza is a message, a presence or an IQ.
+	Kind Kind
+	// Carbon says whether the stanza is a carbon copy.
+	Carbon Carbon
+	// Type is the type attribute, such as "chat", "groupchat", "headline" or
+	// "error", or "subscribe" for a presence.
+	Type string
+	// Replay is set for a <result/> of urn:xmpp:mam:2 (XEP-0313) that is from
+	// the account. It is also set for one from another bare JID, such as a
+	// room, if no other field below is set.
+	Replay bool
+	// Propose is set for an incoming call: a <propose/> of
+	// urn:xmpp:jingle-message:0 (XEP-0353), an <invite/> of
+	// urn:xmpp:call-invites:0 (XEP-0482) outside of rooms, or an IQ of type set
+	// that initiates a Jingle session with audio or video (XEP-0166, XEP-0167).
+	// It is not set for a <propose/> that only describes other sessions.
+	Propose bool
+	// CallEnd is set for an element that ends or answers a call: <retract/>,
+	// <reject/>, <finish/>, <accept/>, <proceed/>, <left/>, or an IQ that
+	// terminates the Jingle session.
+	CallEnd bool
+	// Correction is set for a <replace/> of urn:xmpp:message-correct:0
+	// (XEP-0308).
+	Correction bool
+	// Retraction is set for a <retract/> of urn:xmpp:message-retract:1, or of
+	// version 0 inside <apply-to/> (XEP-0424).
+	Retraction bool
+	// Moderation is set if the <retract/> or <apply-to/> contains <moderated/>
+	// (XEP-0425).
+	Moderation bool
+	// Reaction is set for <reactions/> of urn:xmpp:reactions:0 (XEP-0444).
+	Reaction bool
+	// Invitation is set for an <x/> of jabber:x:conference (XEP-0249), and for
+	// an <invite/> inside <x/> of http://jabber.org/protocol/muc#user (XEP-0045
+	// §7.8.2). It is also set if the user was made a member of a room (XEP-0045
+	// §18.1, MUC Light), and for an invitation of a whole room to a call
+	// (XEP-0482). Any occupant can invite the whole room to a call, so such an
+	// invitation does not ring.
+	Invitation bool
+	// File is set for <file-sharing/> of urn:xmpp:sfs:0 (XEP-0447), for
+	// <media-sharing/> of urn:xmpp:sims:1 inside <reference/> (XEP-0385), for a
+	// <url/> inside <x/> of jabber:x:oob (XEP-0066), and if a Jingle session
+	// for a file is proposed or initiated (XEP-0234).
+	File bool
+	// Encrypted is set for OMEMO with a <payload/>
+	// (eu.siacs.conversations.axolotl, urn:xmpp:omemo:0, :1 or :2), for <x/> of
+	// jabber:x:encrypted (XEP-0027) and for <openpgp/> of urn:xmpp:openpgp:0
+	// (XEP-0373). It is also set for a <body/> or a <store/> hint with an
+	// <encryption/> of urn:xmpp:eme:0 (XEP-0380) for another encryption method.
+	//
+	// With urn:xmpp:omemo:1 and :2, clients also encrypt chat states, receipts
+	// and markers. So Encrypted is set for them only if the message also has a
+	// <body/> or a <store/> hint (XEP-0334).
+	Encrypted bool
+	// KeyTransport is set for an OMEMO element for which Encrypted is not set.
+	KeyTransport bool
+	// Subject is set if there is a <subject/>.
+	Subject bool
+	// Body is set if there is a <body/> that is not empty. It is not set if the
+	// body is only fallback text (XEP-0428) for an element that has its own
+	// field in Features, such as a reaction.
+	//
+	// Body is also set for a message that only contains a form to answer
+	// (XEP-0004, type form), unless its type is groupchat. An example is a
+	// request for voice to a moderator (XEP-0045 §8.6).
+	Body bool
+	// Displayed is set for <displayed/> of urn:xmpp:chat-markers:0 (XEP-0333)
+	// or urn:xmpp:mds:displayed:0 (XEP-0490).
+	Displayed bool
+	// Receipt is set for <received/> of urn:xmpp:receipts (XEP-0184).
+	Receipt bool
+	// Event is set for an <event/> of http://jabber.org/protocol/pubsub#event
+	// (XEP-0060) that carries neither a room's message nor a marker (XEP-0490).
+	Event bool
+	// ReactionRemoval is set, together with Reaction, if <reactions/> is empty.
+	ReactionRemoval bool
+	// Attention is set for <attention/> of urn:xmpp:attention:0 (XEP-0224),
+	// unless the message was delivered with a delay.
+	Attention bool
+	// Confirmation is set for <confirm/> of
+	// http://jabber.org/protocol/http-auth (XEP-0070), in a message or an IQ of
+	// type get.
+	Confirmation bool
+	// Relayed is set for <push/> of http://gultsch.de/xmpp/drafts/unified-push
+	// in an IQ of type set.
+	Relayed bool
+	// Push is set for a publish to a push service: an IQ of type set with a
+	// <notification/> of urn:xmpp:push:0 as its item (XEP-0357 §7), or a
+	// message with a <notification/> of urn:xmpp:push2:0.
+	Push bool
+	// Routine is set for an IQ with a <ping/> of urn:xmpp:ping (XEP-0199), and
+	// if the account's server announces a change of the roster or the blocklist
+	// (RFC 6121 §2.1.6, XEP-0191). It need not be set for results and errors.
+	Routine bool
+	// Standing is set if a room says that it was destroyed, or that it has
+	// removed or banned the user (XEP-0045, MUC Light).
+	Standing bool
+}
+
+// Content returns what a stanza with the features f is about. If there are
+// several possible answers, Content returns the most significant one. For
+// example, a retraction takes precedence over a correction.
+func (f Features) Content() Content {
+	switch f.Kind {
+	case KindMessage:
+		return f.messageContent()
+	case KindPresence:
+		return f.presenceContent()
+	case KindIQ:
+		return f.iqContent()
+	}
+	return ContentNone
+}
+
+func (f *Features) presenceContent() Content {
+	switch {
+	case f.Type == "subscribe":
+		return ContentSubscription
+	case f.Type == "subscribed" || f.Standing:
+		return ContentStanding
+	}
+	return ContentNone
+}
+
+func (f *Features) iqContent() Content {
+	switch {
+	case f.Type == "result" || f.Type == "error":
+		return ContentRoutine
+	case f.Propose:
+		return ContentCall
+	case f.CallEnd:
+		return ContentCallEnd
+	case f.File:
+		return ContentFile
+	case f.Confirmation:
+		return ContentConfirmation
+	case f.Relayed:
+		return ContentRelayed
+	case f.Push:
+		return ContentPush
+	case f.Routine:
+		return ContentRoutine
+	}
+	return ContentNone
+}
+
+func (f *Features) messageContent() Content {
+	switch {
+	case f.Type == "error": // it can quote the original message
+		return ContentError
+	case f.Replay: // the client requested the archived message
+		return ContentNone
+	case f.Event && !f.Body:
+		return ContentEvent
+	// Requests for attention are headlines too (XEP-0224 §4).
+	case f.Type == "headline" && !f.Attention:
+		return ContentHeadline
+	case f.CallEnd:
+		return ContentCallEnd
+	case f.Carbon == CarbonSent: // the user sent it on another device
+		return ContentSent
+	case f.Propose:
+		return ContentCall
+	case f.Moderation:
+		return ContentModeration
+	case f.Retraction:
+		return ContentRetraction
+	case f.Correction:
+		return ContentCorrection
+	case f.ReactionRemoval:
+		return ContentReactionRemoval
+	case f.Reaction:
+		return ContentReaction
+	case f.Encrypted:
+		return ContentEncrypted
+	case f.Invitation:
+		return ContentInvitation
+	case f.KeyTransport:
+		return ContentKeyTransport
+	// With a body, a subject is part of an ordinary message (XEP-0045 §8.1).
+	case f.Type == "groupchat" && f.Subject && !f.Body:
+		return ContentSubject
+	case f.Confirmation:
+		return ContentConfirmation
+	case f.Body:
+		return ContentText
+	case f.File:
+		return ContentFile
+	case f.Attention:
+		return ContentAttention
+	case f.Displayed:
+		return ContentDisplayed
+	case f.Receipt:
+		return ContentReceipt
+	case f.Push:
+		return ContentPush
+	case f.Standing:
+		return ContentStanding
+	}
+	return ContentNone
+}
+
+// Classify is only for an adapter with an XML parser of its own. It returns the
+// class of a stanza with the features f.
+func Classify(f Features) Class { return f.Content().Class() }
+
+// This part says what a stanza means for the chat that it belongs to.
+
+// isMessage reports whether a stanza counts as a message. Some IQ stanzas do,
+// such as calls. If a host has created a Stanza with a Class but without a
+// Content, it counts as a message unless it is plain.
+func (st *Stanza) isMessage() bool {
+	switch {
+	case st.Kind == KindMessage:
+		return true
+	case st.Content == ContentNone:
+		return st.Class > ClassPlain
+	}
+	return st.Kind == KindIQ && st.Content != ContentRoutine
+}
+
+// canBeReferredTo reports whether a later stanza can refer to st.
+func (st *Stanza) canBeReferredTo() bool { return st.isMessage() && !st.isTransient() }
+
+// isTransient reports whether the stanza is a chat state, a receipt or a
+// marker. No later stanza refers to these.
+func (st *Stanza) isTransient() bool {
+	switch st.Content {
+	case ContentNone, ContentReceipt, ContentDisplayed:
+		return st.Class == ClassPlain
+	}
+	return false
+}
+
+// isAutomatic reports whether clients send such a stanza without an action of
+// the user. An example is a receipt.
+func (st *Stanza) isAutomatic() bool {
+	if st.Automatic || st.isSource() { // a source is sent when an upload has finished
+		return true
+	}
+	switch st.Content {
+	case ContentKeyTransport:
+		return true
+	case ContentNone, ContentReceipt, ContentSent:
+		return st.Class == ClassPlain && !st.Open && st.Body == "" && !st.hasTarget()
+	}
+	return false
+}
+
+// countsAsUnread reports whether the stanza adds to the unread count. Stanzas
+// that clients cannot mark as read do not count. Subscription requests have a
+// separate count.
+func (st *Stanza) countsAsUnread() bool {
+	switch st.Content {
+	case ContentSubscription, ContentReaction, ContentAttention, ContentRelayed:
+		return false
+	case ContentConfirmation:
+		return st.Kind == KindMessage
+	}
+	return true
+}
+
+// isPrivate reports whether the stanza is a private message in a room.
+func (st *Stanza) isPrivate() bool { return st.Details != nil && st.Details.Private }
+
+// isPrivateMarker reports whether the stanza is a marker in a private message
+// of a room. Siskin and Beagle mark a public room as read by sending such a
+// marker to the user's own nickname (Room.swift, sendChatMarker).
+func (st *Stanza) isPrivateMarker() bool {
+	return st.Content == ContentDisplayed && st.isPrivate() && st.hasTarget() && !st.History
+}
+
+// hasTarget reports whether the stanza names an earlier message in
+// Details.Target.
+func (st *Stanza) hasTarget() bool { return st.Details != nil && st.Details.Target != "" }
+
+// referenceID returns the ID by which later stanzas refer to st. It is the ID
+// of the call, or the id attribute of the message.
+func (st *Stanza) referenceID() string {
+	if c := st.call(); c != nil && st.Class == ClassUrgent {
+		return c.ID
+	}
+	return st.MessageID
+}
+
+// refers reports whether a stanza can refer to an earlier stanza.
+func (st *Stanza) refers(account string) bool {
+	switch st.Content {
+	case ContentCorrection, ContentRetraction, ContentModeration, ContentReactionRemoval:
+		return true
+	}
+	// The prefix is quicker to check, and most stanzas lack it.
+	isOwn := strings.HasPrefix(st.From, account) && addr.Bare(st.From) == account
+	return isOwn || st.isPrivateMarker()
+}
+
+// marksRead is called for a stanza that the user has sent. It reports whether
+// the stanza shows that the user has read the chat.
+//
+// If the stanza is a marker (XEP-0333), the user has read the chat up to the
+// message with the ID upTo. Otherwise upTo is empty, and the user has read the
+// whole chat. This is the case after a message, a correction, a retraction, or
+// a chat state that shows that the user types. A stanza that a client may
+// have sent by itself, such as a receipt, does not show that.
+//
+// Copies of sent messages have ContentSent, even if they are markers. Markers
+// are recognised by Details.Target.
+func (st *Stanza) marksRead() (upTo string, reads bool) {
+	writes := st.Class >= ClassImportant || st.Content == ContentSent && st.Body != ""
+	edits := st.Content == ContentCorrection || st.Content == ContentRetraction
+	switch {
+	case (writes || edits || st.Open) && !st.isAutomatic():
+		return "", true
+	case st.hasTarget() && !st.isSource():
+		return st.Details.Target, true
+	}
+	return "", false
+}
+
+// This part determines whether a message in a room mentions the user.
+//
+// A cluster removes texts before the rules see them, and keeps only a nickname
+// of the user that the text contains. A rule that needs more of a text needs a
+// change in internal/redact too.
+
+// mention reports whether the stanza mentions the user. A reply to the user and
+// a reaction to a message of the user count as mentions too. If the result is
+// FactUnknown, c.mentionDetail says why, and the rules assume a mention.
+func (c *chatFacts) mention(st *Stanza) Fact {
+	if c.mentionChecked {
+		return c.mentioned
+	}
+	c.mentionChecked = true
+	c.mentioned, c.mentionDetail = c.findMention(st)
+	return c.mentioned
+}
+
+// mentionByName is like mention, but replies and reactions do not count. It
+// also returns why the result is FactUnknown.
+func (c *chatFacts) mentionByName(st *Stanza) (mentioned Fact, whyUnknown string) {
+	mentioned, whyUnknown = c.findName(st)
+	c.onlyAnswers = c.mention(st) != mentioned
+	return mentioned, whyUnknown
+}
+
+// findMention computes the result of mention, and says why it is FactUnknown.
+func (c *chatFacts) findMention(st *Stanza) (mentioned Fact, whyUnknown string) {
+	if c.info.Mentioned == FactUnknown && c.answersUser(st) {
+		return FactYes, ""
+	}
+	return c.findName(st)
+}
+
+// answersUser reports whether the stanza is a reply or a reaction to a message
+// of the user.
+func (c *chatFacts) answersUser(st *Stanza) bool {
+	if st.Content == ContentReaction {
+		return c.reactsToUser
+	}
+	return st.RepliesTo(&c.self)
+}
+
+// findName computes the result of mentionByName.
+func (c *chatFacts) findName(st *Stanza) (mentioned Fact, whyUnknown string) {
+	shouldHaveText := st.Content == ContentText || st.Content == ContentCorrection
+	switch {
+	case c.info.Mentioned != FactUnknown: // the host has said it
+		return c.info.Mentioned, ""
+	case st.Content == ContentReaction:
+		return FactNo, ""
+	case st.Mentions(&c.self):
+		return FactYes, ""
+
+	// No mention was found. The text may still have one that cannot be seen.
+	case st.Content == ContentEncrypted && c.skipEncrypted:
+		return FactNo, ""
+	case st.Content == ContentEncrypted:
+		return FactUnknown, detailEncrypted
+	case c.self.NoText, st.text() == "" && !shouldHaveText:
+		return FactNo, ""
+	case !c.self.knowsNick():
+		return FactUnknown, detailNick
+	case st.text() == "": // the host has omitted the text
+		return FactUnknown, detailText
+	}
+	return FactNo, ""
+}
+
+// text returns the text in which to look for mentions.
+func (st *Stanza) text() string {
+	if st.Details != nil && st.Details.Hidden != "" {
+		return st.Body + "\n" + st.Details.Hidden
+	}
+	return st.Body
+}
+
+// Self is the user's identity in a chat, for [Stanza.Mentions] and
+// [Stanza.RepliesTo].
+type Self struct {
+	// Account is the user's bare JID.
+	Account string
+	// Nicks are the user's nicknames in the room, as far as known. Empty
+	// nicknames are ignored.
+	Nicks [2]string
+	// OccupantID is the user's occupant-id in the room (XEP-0421), or empty.
+	OccupantID string
+	// Info is what the host knows about the chat, or nil. The nicknames in it
+	// are the user's too.
+	Info *ChatInfo
+	// Active reports whether the user is active on a device now. Some mentions
+	// only count for active users (XEP-0513).
+	Active bool
+	// NoText reports whether to ignore nicknames in the text. Then only
+	// references, replies and mentions by XEP-0513 count.
+	NoText bool
+}
+
+// Mentions reports whether a message mentions the user in one of these ways:
+//
+//   - by a reference of type mention (XEP-0372) to the user's JID, or to the
+//     user's address in the room
+//   - by a mention (XEP-0513) of the user, of everybody in the room, or of a
+//     group to which the user may belong, such as the moderators. It does not
+//     count if it has <noping/>. If it has <active/>, it counts only if
+//     u.Active is set.
+//   - by the user's nickname in the text, unless u.NoText is set. It must be a
+//     whole word in any letter case, except in scripts without spaces. It can
+//     have one of a few common affixes, as in the Finnish "Mikalle". Mentions
+//     ignores quoted lines, links, addresses, and the text after the first 2048
+//     bytes.
+//
+// If u is nil, Mentions returns false.
+func (st *Stanza) Mentions(u *Self) bool {
+	if u == nil {
+		return false
+	}
+	namedSilently := false
+	if d := st.Details; d != nil {
+		for i := range d.Mentions {
+			m := &d.Mentions[i]
+			if !u.isMentionedIn(st, m) {
+				continue
+			}
+			if !m.NoPing && (!m.Active || u.Active) {
+				return true
+			}
+			namedSilently = namedSilently || m.Group == "" && !m.Channel
+		}
+	}
+	// If the sender does not want to notify the user, a nickname in the text
+	// does not count either.
+	if namedSilently || u.NoText || st.Content == ContentEncrypted {
+		return false
+	}
+	return u.anyNick(func(nick string) bool { return words.Has(st.text(), nick) })
+}
+
+// RepliesTo reports whether a message answers a message of the user (XEP-0461).
+func (st *Stanza) RepliesTo(u *Self) bool {
+	return u != nil && st.Details != nil && u.hasAddress(st, st.Details.Reply.To)
+}
+
+// isMentionedIn reports whether m mentions the user, or a group to which the
+// user may belong. The user's roles and hats are unknown. The groups of a room
+// and of a server can have a URI that says which one is meant (XEP-0513 §3.2).
+func (u *Self) isMentionedIn(st *Stanza, m *Mention) bool {
+	switch {
+	case m.Channel:
+		room := fromURI(m.URI)
+		return room == "" || addr.Same(addr.Bare(room), addr.Bare(st.From))
+	case m.Group == "urn:xmpp:mentions:0#server":
+		server := fromURI(m.URI)
+		return server == "" || addr.Same(server, addr.Domain(u.Account))
+	case m.Group != "":
+		return true
+	}
+	if m.OccupantID != "" && m.OccupantID == u.OccupantID {
+		return true
+	}
+	return u.hasAddress(st, m.JID) || u.hasAddress(st, fromURI(m.URI))
+}
+
+// hasAddress reports whether address is a JID of the user's account, or the
+// user's address in the room that has sent st. The address need not be in
+// prepared form.
+func (u *Self) hasAddress(st *Stanza, address string) bool {
+	if address == "" {
+		return false
+	}
+	address, err := addr.Prepared(address)
+	if err != nil {
+		return false
+	}
+	if addr.Bare(address) == addr.Spelled(u.Account) {
+		return true
+	}
+	room, nick, ok := strings.Cut(address, "/")
+	if !ok || room != addr.Bare(st.From) {
+		return false
+	}
+	return u.anyNick(func(n string) bool { return addr.SpelledResource(n) == nick })
+}
+
+// anyNick reports whether match returns true for one of the user's nicknames.
+func (u *Self) anyNick(match func(nick string) bool) bool {
+	is := func(nick string) bool { return nick != "" && match(nick) }
+	if slices.ContainsFunc(u.Nicks[:], is) {
+		return true
+	}
+	return u.Info != nil && (is(u.Info.Nick) || slices.ContainsFunc(u.Info.Nicks, is))
+}
+
+// knowsNick reports whether any nickname of the user is known.
+func (u *Self) knowsNick() bool { return u.anyNick(func(string) bool { return true }) }
+
+// hasNick reports whether a nickname, which must be in prepared form, is the
+// user's. The nicknames from the host may not be in prepared form.
+func (c *ChatInfo) hasNick(nick string) bool {
+	is := func(own string) bool { return own != "" && addr.SpelledResource(own) == nick }
+	return is(c.Nick) || slices.ContainsFunc(c.Nicks, is)
+}
+
+// fromURI returns the address in an xmpp URI (RFC 5122), or "".
+func fromURI(uri string) string {
+	const scheme = "xmpp:"
+	if len(uri) < len(scheme) || !strings.EqualFold(uri[:len(scheme)], scheme) {
+		return ""
+	}
+	uri = uri[len(scheme):]
+	if i := strings.IndexAny(uri, "?#"); i >= 0 {
+		uri = uri[:i]
+	}
+	if strings.HasPrefix(uri, "//") { // skip the authority, which is the account to use
+		if _, rest, ok := strings.Cut(uri[2:], "/"); ok {
+			uri = rest
+		}
+	}
+	address, err := url.PathUnescape(uri)
+	if err != nil {
+		return ""
+	}
+	return address
+}
+
+// addNick adds a nickname. If u.Nicks is full, addNick adds it to a copy of
+// u.Info, because the original belongs to the host.
+func (u *Self) addNick(nick string) {
+	for i := range u.Nicks {
+		if u.Nicks[i] == nick || u.Nicks[i] == "" {
+			u.Nicks[i] = nick
+			return
+		}
+	}
+	var info ChatInfo
+	if u.Info != nil {
+		info = *u.Info
+	}
+	info.Nicks = append(slices.Clip(info.Nicks), nick)
+	u.Info = &info
+}
