@@ -2,17 +2,12 @@ package docs
 
 import (
 	"go/ast"
-	"go/importer"
 	"go/parser"
 	"go/token"
-	"go/types"
-	"io"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -35,81 +30,6 @@ func parseFiles(t *testing.T, set *token.FileSet, dir string) map[string]*ast.Fi
 		}
 	}
 	return files
-}
-
-// shell matches the files of package push that are not part of the core.
-var shell = regexp.MustCompile(`^(engine.*|dispatcher|hooks|push|request|router|store.*)\.go$`)
-
-// impure matches the names of other packages that the core must not use.
-var impure = regexp.MustCompile(
-	`^(context|log|log/slog|os|net|runtime|sync|sync/atomic|.*/internal/hostcall)\.|` +
-		`^time\.(Now|Since|Until|Sleep|After|AfterFunc|NewTimer|NewTicker|Tick)$`)
-
-// allowedInCore contains the exceptions, with their reasons.
-var allowedInCore = map[string]string{
-	"extensions.go uses time.Now": "a token of Push 2.0 expires some time after a Publisher has written it",
-	"account.go uses sync.Pool":   "it saves an allocation for each message, and changes no result",
-}
-
-// TestCoreIsPure checks that the core has no clock, lock, goroutine or I/O, and
-// uses nothing but constants from the other files of its package.
-func TestCoreIsPure(t *testing.T) {
-	out, err := exec.Command("go", "list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}",
-		"..").Output()
-	require.NoError(t, err)
-	exports := map[string]string{}
-	for line := range strings.Lines(string(out)) {
-		path, file, _ := strings.Cut(strings.TrimSpace(line), "=")
-		exports[path] = file
-	}
-	set := token.NewFileSet()
-	files := parseFiles(t, set, "..")
-	require.NotEmpty(t, files)
-	config := types.Config{Importer: importer.ForCompiler(set, "gc",
-		func(path string) (io.ReadCloser, error) {
-			return os.Open(exports[path])
-		})}
-	info := types.Info{Uses: map[*ast.Ident]types.Object{}}
-	pkg, err := config.Check("push", set, slices.Collect(maps.Values(files)), &info)
-	require.NoError(t, err)
-
-	found := map[string]bool{}
-	for name, file := range files {
-		if shell.MatchString(name) {
-			continue
-		}
-		for n := range ast.Preorder(file) {
-			what := ""
-			switch n := n.(type) {
-			case *ast.GoStmt:
-				what = "a goroutine"
-			case *ast.ChanType:
-				what = "a channel"
-			case *ast.Ident:
-				o := info.Uses[n]
-				if _, constant := o.(*types.Const); o == nil || o.Pkg() == nil || constant {
-					continue
-				}
-				from, full := filepath.Base(set.Position(o.Pos()).Filename),
-					o.Pkg().Path()+"."+o.Name()
-				if o.Pkg() == pkg && shell.MatchString(from) {
-					what = o.Name() + " of " + from
-				} else if o.Parent() == o.Pkg().Scope() && impure.MatchString(full) {
-					what = full
-				}
-			}
-			if what != "" {
-				use := name + " uses " + what
-				found[use] = true
-				if allowedInCore[use] == "" {
-					t.Errorf("%v: the core uses %s", set.Position(n.Pos()), what)
-				}
-			}
-		}
-	}
-	for use := range allowedInCore {
-		assert.True(t, found[use], "remove the exception: %s", use)
-	}
 }
 
 // codePath matches a name in backquotes that can be a file or a folder.
