@@ -12,8 +12,7 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file contains Account, the state of one account. It also contains its
-// timers, the events that it waits for, and its status for operators.
+// This file contains Account, the state of one account and its devices.
 
 // Account is only for a cluster, or for other code that replaces the [Engine].
 // It is the state of one account: its registrations and sessions, the stanzas

@@ -10,8 +10,9 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
-// This file contains what an account remembers of its chats, except for calls,
-// which are in calls.go.
+// This file contains what an account remembers of earlier stanzas and their
+// chats, so that the rules can recognise a later stanza. Calls are in
+// account_calls.go.
 
 // chats contains what an account remembers about its chats and calls, apart
 // from Account.recent. Most accounts need none of it.
@@ -743,7 +744,7 @@ func (st *Stanza) makesAcquaintance() bool {
 		st.Content == ContentSent && st.Body != ""
 }
 
-// This file counts how often the logins of a woken device have provoked the
+// This part counts how often the logins of a woken device have provoked the
 // same stanza. The function echoReason in rules.go ends such a series.
 
 // A series describes equal stanzas that have notified a device. The first one

@@ -8,7 +8,7 @@ import (
 	"github.com/xmpp-push/push/internal/deadline"
 )
 
-// This part finds events that the host should have raised but has not.
+// This file finds events that the host should have raised but has not.
 //
 // If a stanza is archived while the session of a device hibernates, the rules
 // do not notify the device yet. They expect that the host also queues the

@@ -35,7 +35,7 @@ import (
 // possible with a new section, it needs a new snapshotVersion and a reader for
 // the old one.
 //
-// Most sections are in snapshot_sections.go.
+// Most sections are in account_snapshot_sections.go.
 
 // snapshotVersion is the first byte of a snapshot.
 const snapshotVersion = 1

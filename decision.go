@@ -662,7 +662,7 @@ func (r *Reason) UnmarshalText(text []byte) error {
 	return enum.Read("reason", reasonTokens, r, text)
 }
 
-// This file finds slips in an event that can keep a device silent. They become
+// This part finds slips in an event that can keep a device silent. They become
 // Decision.Detail. Unlike the checks of Config.Strict, these checks remember
 // nothing, and cost so little that they always run. A correct host can cause
 // some of them, such as an empty AckDelayed. So a slip alone is never an error.

@@ -21,8 +21,8 @@ import (
 // This file stores snapshots in a Keeper, and restores them at the start.
 //
 // If the Store is a Keeper, it also stores snapshots of accounts (see
-// snapshot.go). A snapshot contains the account's unsent notifications, so that
-// the next Engine can send them after a restart.
+// account_snapshot.go). A snapshot contains the account's unsent notifications,
+// so that the next Engine can send them after a restart.
 //
 // While the Engine runs, updateSnapshot stores the snapshots that Config.Keep
 // requires. Close calls storeSnapshots for the rest. When the next Engine is
@@ -483,7 +483,7 @@ func (a *Account) adopt(old *Account, now time.Time, eff *Effects) {
 	}
 }
 
-// This file lets the Engines of several domains keep their snapshots in one
+// This part lets the Engines of several domains keep their snapshots in one
 // database.
 
 // ownsSnapshot reports whether e should restore k. logged contains the Hosts

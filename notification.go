@@ -27,8 +27,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file contains Notification, and writes the stanza that a push service
-// receives. The parts for Push 2.0 and Tigase are in extensions.go.
+// This file contains Notification, and writes it as the stanza that a push
+// service receives.
 
 // Notification is a notification to publish to one registration.
 type Notification struct {
@@ -310,9 +310,6 @@ const nsPubsub = "http://jabber.org/protocol/pubsub"
 // errNoNotification is returned for a nil Notification.
 var errNoNotification = errors.New(
 	"push: the Notification is nil; use the one that was passed to the Publisher")
-
-// This file writes the notifications of two extensions of XEP-0357: Push 2.0,
-// and the encrypted payloads of Tigase.
 
 // This part writes notifications of Push 2.0 (urn:xmpp:push2:0), which is a
 // draft. Clients choose which stanzas cause notifications, and how much of a

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// This file contains Service, which limits the publishes to one push service.
+// This file limits the publishes to one push service, in all and for each
+// account.
 
 // Service is only for code that replaces the [Engine] and the [Dispatcher]. It
 // limits how many publishes to one push service are in flight. If the push

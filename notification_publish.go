@@ -11,8 +11,8 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
-// This file contains the rules for a publish: its beginning, its result, its
-// retries, and the share of one account in its push service.
+// This file contains the rules for a publish: its beginning, its result and its
+// retries.
 
 // Begin returns the notification to send for k. It returns false if there is
 // nothing to send, because the notification was dropped, or because the

@@ -13,7 +13,7 @@ import (
 	"github.com/xmpp-push/push/internal/setting"
 )
 
-// This part sets and lists the fields of a Policy by name.
+// This file sets and lists the fields of a Policy by name.
 
 // Set changes one setting, which is written NAME=VALUE. It suits package flag:
 //

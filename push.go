@@ -97,13 +97,12 @@
 // The files are best read in this order:
 //
 //   - events.go, rules.go: what happens, who is notified, and why.
-//   - handle.go, inquiry.go, judge.go: the way from an event to the rules, and
-//     back to a Decision.
-//   - account.go, session.go, chats.go, calls.go: the state that the rules use.
-//   - pacing.go, pending.go, cancel.go: when a notification is sent, if at all.
-//   - notification.go, reply.go, publish.go: what a push service receives, and
-//     what its reply means.
-//   - engine.go, dispatcher.go, hooks.go: the clock, locks and goroutines.
+//   - stanza*.go: how a stanza is read, and what it means.
+//   - rules_*.go, decision.go: the way from an event to the rules, and back.
+//   - account*.go, session.go: the state that the rules use.
+//   - notification*.go: when a notification is sent, what the push service
+//     receives, and what its reply means.
+//   - engine*.go: the clock, locks and goroutines.
 //
 // [Push in your server]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
 // [Raising events]: https://github.com/xmpp-push/push/blob/main/docs/events.md

@@ -8,8 +8,8 @@ import (
 	"github.com/xmpp-push/push/internal/seen"
 )
 
-// This file leads back from the rules. It acts on their rulings, and explains
-// them in a Decision, which has one Verdict for each registration.
+// This file applies the rulings of the rules to an account. It explains them in
+// a Decision, which has one Verdict for each registration.
 //
 //   - Account.judge goes through the registrations, and judgeDevice through the
 //     stanzas of the event.
@@ -18,7 +18,7 @@ import (
 //     know about the stanza.
 //   - Otherwise notify adds the stanza to the device's waiting notification.
 //   - After the last stanza, schedule sets the time of that notification. From
-//     there on, pacing.go applies.
+//     there on, notification_pacing.go applies.
 
 // judge decides an event that can notify devices. It adds a Verdict for each
 // registration to d.

@@ -10,8 +10,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file leads from an event to the rules. It turns an event and the state
-// of its account into a situation, which is all that rules.go knows.
+// This file builds the input of the rules. It turns an event and the state of
+// its account into a situation, which is all that rules.go knows.
 //
 // A situation describes one event, one registration and one stanza. An inquiry
 // fills it in from the outside in:
@@ -21,7 +21,7 @@ import (
 //  3. For each stanza, setStanza adds what the stanza means for this device.
 //  4. applyRules passes the situation to the rules, and returns their ruling.
 //
-// An inquiry changes nothing. The code in judge.go acts on its rulings.
+// An inquiry changes nothing. The code in rules_apply.go acts on its rulings.
 // Account.preview takes the same steps without acting, to find the questions
 // for the host's hooks.
 

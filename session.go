@@ -847,7 +847,7 @@ func (a *Account) hibernate(s *session, until time.Time, extendable bool, now ti
 
 // resume marks the session as connected. It drops the session's pending
 // notifications, because the client now receives the stanzas in the session
-// (rule R5). Some calls are an exception; see calls.go.
+// (rule R5). Some calls are an exception; see account_calls.go.
 func (a *Account) resume(s *session, now time.Time, d *Decision) {
 	s.becomeConnected()
 	if r := a.deviceLoggedIn(s, &d.Effects); r != nil && s.claim == nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
-// This file contains Stanza, and what a stanza means to its recipient.
+// This file contains Stanza, the properties of a stanza that the rules need.
 
 // Limits on the XML of a stanza. Larger stanzas are refused with [ErrStanza].
 // No server accepts such stanzas from clients.

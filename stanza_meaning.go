@@ -10,6 +10,9 @@ import (
 	"github.com/xmpp-push/push/internal/words"
 )
 
+// This file determines what a stanza means to its recipient: what it is about,
+// what it says about its chat, and whether it mentions the user.
+
 // This part determines the content and the class of a stanza from its features.
 
 // Content says what a stanza is about.

@@ -17,6 +17,8 @@ import (
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
+// This file tests the events that the host should have raised but has not.
+
 var laptopSession = SessionID{Account: juliet, ID: "laptop"}
 
 // asleep is a phone that sleeps beside a laptop that is online.

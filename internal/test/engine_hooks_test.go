@@ -192,7 +192,7 @@ func TestHookPanicIsLoggedOnce(t *testing.T) {
 		assert.Len(t, svc.Published(), 3)
 		assert.Equal(t, 1, strings.Count(log.String(), "level=ERROR"))
 		for _, text := range []string{
-			`hook=UnreadCounter.Unread panic="at the disco"`, "hooks_test.go",
+			`hook=UnreadCounter.Unread panic="at the disco"`, "engine_hooks_test.go",
 		} {
 			assert.Contains(t, log.String(), text)
 		}

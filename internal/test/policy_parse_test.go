@@ -18,6 +18,8 @@ import (
 	. "github.com/xmpp-push/push"
 )
 
+// This file tests the settings of a Policy as text.
+
 func TestSet(t *testing.T) {
 	const day = 24 * time.Hour
 	for text, want := range map[string]Policy{

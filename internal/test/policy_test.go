@@ -32,7 +32,7 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file tests Policy: its defaults, its copies and its settings as text.
+// This file tests Policy: its defaults, its copies and the allowed services.
 
 // TestPolicyCopy changes copies of the policy that an Engine returns. A new
 // Engine with the copy must behave as if the original policy had been changed.

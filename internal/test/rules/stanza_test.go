@@ -70,7 +70,7 @@ func TestStanzaFields(t *testing.T) {
 		}
 		if !used {
 			t.Errorf("%s: no stanza of a scenario has it; read it in internal/message/reader.go, "+
-				"set it in parse.go, and add a scenario to internal/test/rules/testdata/rules",
+				"set it in stanza_parse.go, and add a scenario to testdata/rules",
 				name)
 			if valueAt(throughRecording(t, sample), name) == "" {
 				lost = "it becomes zero"
@@ -170,8 +170,8 @@ func sampleWith(name string) Stanza {
 	return st
 }
 
-// TestEnumsOfMessage compares the constants that parse.go converts by their
-// numbers. Each has the same name and value in both packages.
+// TestEnumsOfMessage compares the constants that stanza_parse.go converts by
+// their numbers. Each has the same name and value in both packages.
 func TestEnumsOfMessage(t *testing.T) {
 	testenv.Slow(t)
 	for _, name := range []string{"Kind", "Carbon", "CallAction"} {
