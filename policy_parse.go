@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/allowlist"
 	"github.com/xmpp-push/push/internal/setting"
 )
 
@@ -242,7 +243,7 @@ func (p *Policy) setAllowedServices(list string) error {
 		list = ""
 	}
 	p.AllowedServices = list
-	return checkAllowedServices(list)
+	return allowlist.Check(list)
 }
 
 // setServices replaces p.Services by a list such as "a.example:20s:loud".
