@@ -7,8 +7,8 @@ import (
 	"github.com/xmpp-push/push/internal/addr"
 )
 
-// This file passes an event to an Account, beginning with the questions that
-// the host's hooks must answer for it.
+// This file passes an event to an Account. It also finds the questions that the
+// host's hooks must answer beforehand.
 
 // Facts is only for a cluster, which passes it to [Account.Handle]. It holds
 // information that the rules may need in addition to the event.

@@ -14,7 +14,8 @@ import (
 	"github.com/xmpp-push/push/internal/sendqueue"
 )
 
-// This file lets operators and tests look into an Engine.
+// This file lets operators and tests look into an Engine. Operators can also
+// enable disabled registrations again.
 
 // Inspect returns the state of an account. If the account is not in memory,
 // Inspect reads its registrations from the Store. Inspect returns the same

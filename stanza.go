@@ -109,9 +109,9 @@ type Stanza struct {
 	// composing, XEP-0085). If the sender is the user, the chat counts as read.
 	Open bool
 	// Automatic reports whether a client may have sent the message by itself,
-	// although it looks as if a person had just written it. An example is an
-	// encrypted receipt. If the sender is the user, the chat does not count as
-	// read.
+	// although it looks as if a person had just written it. Examples are a
+	// message that is sent late, and one of OMEMO 2 without a body, which can
+	// be a receipt. If the sender is the user, the chat does not count as read.
 	Automatic bool
 	// Details holds further properties, or is nil. It must not be modified.
 	// Stanzas can share it.
