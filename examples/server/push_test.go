@@ -185,6 +185,25 @@ func TestRoomMessageReadOnLaptop(t *testing.T) {
 	})
 }
 
+// TestRoomGreetsOneClient checks that a room's notice for a joining client
+// alerts only that client's device.
+func TestRoomGreetsOneClient(t *testing.T) {
+	bubble(t, func(w *world) {
+		room := w.room()
+		w.connect("juliet", "laptop")
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		phone.Drop()
+
+		const notice = "This room is not anonymous."
+		w.ok(room.Seat("juliet@localhost/laptop", "juliet", false))
+		w.ok(room.Announce(notice, "juliet@localhost/laptop"))
+		w.published(time.Minute)
+		w.ok(room.Announce(notice, "juliet@localhost/phone"))
+		w.published(time.Minute, "n1 alert")
+	})
+}
+
 // TestNodeRevoked sends a notice that a push service has revoked a node
 // (XEP-0357 §8). From any other sender, it must be treated as an ordinary
 // message.

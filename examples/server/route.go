@@ -313,7 +313,10 @@ func (a *account) receiveMessage(
 	case "groupchat":
 		from, err := a.srv.addresses.parse(st.Get("from"))
 		isFromRoom := err == nil && a.srv.owner(from.bare) == nil
-		if isFromRoom && (direct != nil || to.Resourcepart() == "") {
+		// The room itself can greet a client that joins. That must not notify
+		// the user's other devices.
+		isNotice := !strings.Contains(st.Get("from"), "/") && st.Child("", "body") != nil
+		if isFromRoom && (direct != nil && !isNotice || to.Resourcepart() == "") {
 			a.reportMessage(m)
 		}
 		if direct != nil {

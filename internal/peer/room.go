@@ -69,6 +69,12 @@ func (r *Room) Whisper(nick, body, member string) error {
 	return r.send(st.Add(element.New("", "body").Add(body), element.New(nsRoomUser, "x")))
 }
 
+// Announce sends a text of the room itself to a client.
+func (r *Room) Announce(body, client string) error {
+	st := element.New("", "message", "type", "groupchat", "from", r.JID, "to", client)
+	return r.send(st.Add(element.New("", "body").Add(body)))
+}
+
 // Invite forwards an invitation without text (XEP-0045 §7.8.2).
 func (r *Room) Invite(from, to string) error {
 	invite := element.New(nsRoomUser, "invite", "from", from)
