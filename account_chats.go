@@ -839,7 +839,11 @@ func (q *inquiry) followsLogin(s *series, st *Stanza) bool {
 	}
 	// A server can take hours to notice that a connection is dead. The stanzas
 	// in its queue can be as old as the login, unless the client has made
-	// progress since.
+	// progress since. No event shows when a query or a request has arrived, so
+	// these may have come just after that progress.
+	if q.event == onHibernationStart && st.Kind != KindMessage {
+		return true
+	}
 	storesQueue := q.event == onOffline && q.f.Now.Sub(q.a.lastSessionEnd.time()) <= maxOfflineDelay
 	reportsQueue := q.event == onAckDelayed || q.event == onHibernationStart
 	return (storesQueue || reportsQueue) && !s.acknowledged

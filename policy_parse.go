@@ -175,6 +175,7 @@ var prosodySettings = map[string]string{
 	"push_max_devices":                 "MaxRegistrations",
 	"push_max_hibernation_timeout":     "MaxResume",
 	"smacks_max_ack_delay":             "pushhost.Host.AckTimeout in the server's code",
+	"smacks_hibernation_time":          "the server's own timeout for a resumption",
 }
 
 // fromProsody returns our name for a setting of Prosody, or "". The name may

@@ -197,7 +197,7 @@ func (d *device) checkNotified() {
 		if late := d.delay(debt.from, end) - debt.within; late > time.Minute {
 			d.breaks("a phone is notified", detail, late, debt.message.name, end)
 		} else if late > 0 {
-			d.breaks("nobody waits for somebody else", detail, late, debt.message.name, end)
+			d.breaks("a notification is published in time", detail, late, debt.message.name, end)
 		}
 		if debt.message.isCall && debt.from == debt.message.at {
 			d.checkCall(debt.from, debt.waivedAt)
