@@ -52,10 +52,10 @@ func TestPhones(t *testing.T) {
 	}
 	t.Run("first", func(t *testing.T) {
 		checkStories(t, 0, 600, map[outcome]int{
-			good:        516,
+			good:        512,
 			silentVisit: 1,
 			unfetchable: 54,
-			tooMany:     11,
+			tooMany:     15,
 			needless:    9,
 			unknownApp:  2,
 			greeted:     7,
@@ -67,11 +67,11 @@ func TestPhones(t *testing.T) {
 		}
 		testenv.Slow(t)
 		checkStories(t, 600, 8000, map[outcome]int{
-			good:        6405,
+			good:        6396,
 			silent:      1,
 			silentVisit: 16,
 			unfetchable: 579,
-			tooMany:     111,
+			tooMany:     120,
 			needless:    127,
 			unknownApp:  21,
 			greeted:     140,

@@ -51,7 +51,7 @@ func (w *world) stopServer() {
 // restartServer restarts the server with its sessions. The clients that are
 // running resume them at once.
 func (w *world) restartServer() {
-	w.trace("the server restarts")
+	w.announce("the server restarts")
 	var clients []pushhost.Client
 	for _, s := range w.sessions {
 		c := pushhost.Client{JID: s.jid, ID: s.clientID, State: s.State(), Acked: uint32(s.acked)}
@@ -63,6 +63,7 @@ func (w *world) restartServer() {
 	w.stopServer()
 	w.startServer()
 	for i, s := range w.sessions {
+		w.announce("%s is restored", s.jid)
 		s.Session = w.host.Open(clients[i])
 		w.awaitResumption(s)
 		if s == w.laptop || s == w.phone && w.running {
@@ -73,7 +74,7 @@ func (w *world) restartServer() {
 
 func (w *world) open(resource, clientID string) *session {
 	s := &session{jid: juliet + "/" + resource, clientID: clientID, effort: acknowledges}
-	w.trace("%s logs in", s.jid)
+	w.announce("%s logs in", s.jid)
 	s.Session = w.host.Open(pushhost.Client{JID: s.jid, ID: clientID})
 	if i := slices.IndexFunc(w.sessions, func(o *session) bool { return o.jid == s.jid }); i >= 0 {
 		w.end(w.sessions[i])
@@ -84,7 +85,7 @@ func (w *world) open(resource, clientID string) *session {
 }
 
 func (w *world) hibernate(s *session) {
-	w.trace("%s is disconnected", s.jid)
+	w.announce("%s is disconnected", s.jid)
 	s.Disconnected()
 	w.awaitResumption(s)
 }
@@ -96,7 +97,7 @@ func (w *world) awaitResumption(s *session) {
 }
 
 func (w *world) resume(s *session) {
-	w.trace("%s resumes with h=%d", s.jid, s.received)
+	w.announce("%s resumes with h=%d", s.jid, s.received)
 	s.Resumed(uint32(s.received))
 	s.hibernated = false
 	s.changes++
@@ -106,7 +107,7 @@ func (w *world) resume(s *session) {
 
 // end ends a session, and deals with the messages that are left in its queue.
 func (w *world) end(s *session) {
-	w.trace("%s is closed", s.jid)
+	w.announce("%s is closed", s.jid)
 	s.Close()
 	s.ended = true
 	s.changes++
@@ -123,7 +124,7 @@ func (w *world) end(s *session) {
 }
 
 func (w *world) fromClient(s *session, st stanza) {
-	w.trace("%s sends %s", s.jid, st.xml)
+	w.announce("%s sends %s", s.jid, st.xml)
 	if answer := s.FromClient(pushhost.XML(st.xml)); answer != nil {
 		w.send(s, element("%s", answer.AppendXML(nil)))
 	}
@@ -133,7 +134,7 @@ func (w *world) send(s *session, st stanza) {
 	if s.ended {
 		return
 	}
-	w.trace("%s is sent %s", s.jid, st.xml)
+	w.announce("%s is sent %s", s.jid, st.xml)
 	s.ToClient(pushhost.XML(st.xml))
 	s.sent = append(s.sent, st)
 	w.receive(s)
@@ -155,7 +156,7 @@ func (w *world) accept(st stanza, archives bool) stanza {
 		st = st.withID(juliet, w.newID())
 		w.archive = append(w.archive, st)
 	}
-	w.trace("Message %s", st.xml)
+	w.announce("Message %s", st.xml)
 	w.host.Message(juliet, st.archiveID, pushhost.XML(st.xml))
 	return st
 }
@@ -185,7 +186,7 @@ func (w *world) deliver(st stanza) {
 }
 
 func (w *world) storeOffline(st stanza) {
-	w.trace("Offline %s", st.xml)
+	w.announce("Offline %s", st.xml)
 	w.host.Offline(juliet, pushhost.XML(st.xml))
 	w.offline = append(w.offline, st)
 }

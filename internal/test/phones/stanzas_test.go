@@ -138,6 +138,7 @@ func (w *world) sayInRoom(nick, payload string, n *item) string {
 	if w.news == "room" {
 		st = st.withID(room, w.newID())
 	}
+	w.announce("Message %s", st.xml)
 	w.host.Message(juliet, "", pushhost.XML(st.xml))
 	w.history = append(w.history, st)
 	for _, s := range w.sessions {
@@ -178,6 +179,7 @@ func (w *world) request(n *item) {
 	w.requests = append(w.requests, st)
 	w.deliver(st)
 	if w.news == "request" || !w.anyAvailable() {
+		w.announce("Offline %s", st.xml)
 		w.host.Offline(juliet, pushhost.XML(st.xml))
 		n.fetchable = true
 	}

@@ -66,6 +66,13 @@ func (w *world) Publish(_ context.Context, n *push.Notification) error {
 	return nil
 }
 
+// announce is called before the server calls the library. It lets the library
+// come to rest. Otherwise chance would decide whether two calls share a push.
+func (w *world) announce(format string, args ...any) {
+	synctest.Wait()
+	w.trace(format, args...)
+}
+
 func (w *world) trace(format string, args ...any) {
 	if *traced >= 0 {
 		fmt.Println(time.Now().UTC().Format("15:04:05.00"), fmt.Sprintf(format, args...))
