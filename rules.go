@@ -756,8 +756,7 @@ func (st *Stanza) isPartOfChat() bool {
 		return st.Type == MessageChat
 	case ContentDisplayed: // XEP-0490 sends markers as events
 		return st.Type != MessageHeadline
-	case ContentRoutine, ContentEvent, ContentHeadline, ContentSubject, ContentStanding,
-		ContentError, ContentKeyTransport:
+	case ContentRoutine, ContentEvent, ContentHeadline, ContentSubject, ContentStanding, ContentError:
 		return false
 	}
 	return true
