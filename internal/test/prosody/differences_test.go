@@ -48,6 +48,7 @@ var onlyProsody = []explanation{
 	{"How a device is woken", "The device has a session. For this library, a headline never announces a call.", "session-active session-hibernated", (*dispute).isHeadlineCall},
 	{whenSent, "The user has read the chat, or the message was retracted.", "already-notified", (*dispute).isRead},
 	{whenSent, "The user has read the chat before the device's session reported the message.", "read", (*dispute).isReadSinceArrival},
+	{"R11 once", "Such a stanza has notified the device three times, and a login has followed each time.", "login-echo", (*dispute).isEcho},
 }
 
 // neverSent contains the reasons why this library decides to notify a
@@ -217,6 +218,51 @@ func (d *dispute) isAskedAgain() bool {
 	return isRequest(d.xml) && d.notifiedOf(func(xml string) bool {
 		return isRequest(xml) && attribute(xml, "from") == attribute(d.xml, "from")
 	})
+}
+
+// isEcho reports whether a login can provoke the stanza, and whether three
+// logins have each followed the notification of a similar one.
+func (d *dispute) isEcho() bool {
+	kind := d.echoKind(d.stanza)
+	if kind == "" {
+		return false
+	}
+	isSimilar := func(id string) bool { return d.echoKind(id) == kind }
+	isUsers := make(map[string]bool) // by session
+	rounds := 0
+	notified := false
+	for i, l := range d.events[:d.event] {
+		if l.Type == "session-open" {
+			isUsers[l.Session] = strings.HasPrefix(l.JID, d.user+"/")
+		}
+		isLogin := l.Type == "session-open" || l.Type == "hibernation-end"
+		if notified && isLogin && isUsers[l.Session] {
+			rounds++
+			notified = false
+		}
+		if o := d.decided[i+1][d.address]; o != nil && slices.ContainsFunc(o.stanzas, isSimilar) {
+			notified = true
+		}
+	}
+	return rounds >= 3
+}
+
+// echoKind returns a text that similar stanzas have in common. It returns ""
+// for the message of a person, and for a call.
+func (d *dispute) echoKind(id string) string {
+	xml := d.comparison.xml[stanzaOf{d.user, id}]
+	class, _ := classOf(xml, d.classes[stanzaOf{d.user, id}])
+	from := attribute(xml, "from")
+	element, _, _ := strings.Cut(xml, " ")
+	switch {
+	case rings(xml):
+		return ""
+	case class == "plain":
+		return element
+	case isRequest(xml) || !strings.Contains(from, "@"):
+		return element + " " + from
+	}
+	return ""
 }
 
 // notifiedOf reports whether this library has notified the registration of a
