@@ -756,7 +756,8 @@ func (st *Stanza) isPartOfChat() bool {
 		return st.Type == MessageChat
 	case ContentDisplayed: // XEP-0490 sends markers as events
 		return st.Type != MessageHeadline
-	case ContentRoutine, ContentEvent, ContentHeadline, ContentSubject, ContentStanding, ContentError:
+	case ContentRoutine, ContentEvent, ContentHeadline, ContentSubject, ContentStanding,
+		ContentError:
 		return false
 	}
 	return true
