@@ -52,11 +52,17 @@ func (p *Handler) trace(w http.ResponseWriter, r *http.Request, _ string) {
 }
 
 // wishesBefore returns the options that a device had before the lines. If it
-// has enabled push since, they are unknown, and the result is nil.
+// has enabled push since, they are unknown, and the result is nil. But apps
+// repeat their filters at each login. So if a filter has applied before that,
+// the result is the present options.
 func wishesBefore(lines []line, device push.Key, now *push.AccountStatus) *wishes.Wishes {
+	isFiltered := func(v push.Verdict) bool { return v.Key == device && v.Rule == push.RuleFilter }
 	for i := range lines {
-		// In a cluster, the key of a PushEnable can lack the device's name.
 		l := &lines[i]
+		if slices.ContainsFunc(l.verdicts, isFiltered) {
+			break
+		}
+		// In a cluster, the key of a PushEnable can lack the device's name.
 		isEnable := l.enables() || l.reason == push.ReasonReenabled
 		if l.kind == isChange && l.key == device && isEnable {
 			return nil

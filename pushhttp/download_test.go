@@ -226,22 +226,38 @@ func TestDownloadWithoutLogin(t *testing.T) {
 	})
 }
 
-// TestDownloadWithoutEnable mutes a contact before the history begins.
+// TestDownloadWithoutEnable begins with a device that has enabled push before
+// the server's start. After a message, its app may enable push again.
 func TestDownloadWithoutEnable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := startWith(t, push.Config{})
-		defer s.stop()
-		st := chat("m1", juliet)
-		contact, _, _ := strings.Cut(st.From, "/")
-		muted := &wishes.Wishes{Muted: []string{contact}}
-		s.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone, Wishes: muted})
-		for range 10_000 { // the default of HistoryConfig.PerAccount
-			s.raise(push.ArchiveAdded{Account: juliet, Stanza: st})
-		}
-		file := s.get("trace?jid=" + juliet).Body.String()
-		require.False(t, strings.Contains(file, "push-enable"))
-		assertReplays(t, file)
-	})
+	st := chat("m1", juliet)
+	contact, _, _ := strings.Cut(st.From, "/")
+	muted := &wishes.Wishes{Muted: []string{contact}}
+	for name, c := range map[string]struct{ before, after *wishes.Wishes }{
+		"muted before": {before: muted},
+		"muted again":  {before: muted, after: muted},
+		"muted later":  {after: muted},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store := push.NewMemoryStore()
+				enable := push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone}
+				s := startWith(t, push.Config{Store: store})
+				enable.Wishes = c.before
+				s.raise(enable)
+				s.stop()
+
+				s = startWith(t, push.Config{Store: store})
+				defer s.stop()
+				s.raise(push.ArchiveAdded{Account: juliet, Stanza: st})
+				time.Sleep(time.Minute)
+				if c.after != nil {
+					enable.Wishes = c.after
+					s.raise(enable)
+				}
+				assertReplays(t, s.get("trace?jid="+juliet).Body.String())
+			})
+		})
+	}
 }
 
 // A setting that silences other stanzas must not turn an echo into a new text.
