@@ -151,6 +151,42 @@ func TestBusyServerIsNotSilent(t *testing.T) {
 	})
 }
 
+func TestBusyServerGetsNoProbe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, err := nats.Connect("", nats.InProcessServer(backloggedServer{messages: 1}))
+		require.NoError(t, err)
+		defer conn.Close()
+		time.Sleep(timing.Answer / 2) // the message arrives during the ping
+		dialer := new(refusingNetwork)
+		n := fakeNode(t.Context(), conn)
+		assert.False(t, n.shouldReconnect(nats.Options{CustomDialer: dialer}))
+		assert.Zero(t, dialer.dials.Load())
+	})
+}
+
+// refusingNetwork is a nats.CustomDialer that fails after a second.
+type refusingNetwork struct{ dials atomic.Int64 }
+
+func (r *refusingNetwork) Dial(string, string) (net.Conn, error) {
+	r.dials.Add(1)
+	time.Sleep(time.Second)
+	return nil, syscall.ECONNREFUSED
+}
+
+// The host's dialer need not be safe for simultaneous use.
+func TestProbesDoNotOverlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn, err := nats.Connect("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3",
+			nats.InProcessServer(backloggedServer{}))
+		require.NoError(t, err)
+		defer conn.Close()
+		began := time.Now()
+		n := fakeNode(t.Context(), conn)
+		assert.False(t, n.canConnect(nats.Options{CustomDialer: new(refusingNetwork)}))
+		assert.Equal(t, 3*time.Second, time.Since(began))
+	})
+}
+
 // stallingNetwork is a nats.CustomDialer with NATS servers that only answer
 // pings. It has no sockets, and so works in virtual time.
 type stallingNetwork struct {

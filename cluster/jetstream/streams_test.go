@@ -16,7 +16,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 )
 
-// This file tests how a node reads streams of which a copy is incomplete.
+// This file tests how a node reads a stream that has an incomplete copy.
 
 // besideEmptyCopy returns a node that has not read anything yet. A server with
 // empty copies and the given view of the cluster answers all of its requests,

@@ -266,6 +266,29 @@ func TestSnapshotTellRead(t *testing.T) {
 	}
 }
 
+// A host can leave out the addresses of a stanza. Policy.ChatInterval must hold
+// back the next such stanza, with and without a snapshot in between.
+func TestSnapshotAlertWithoutChat(t *testing.T) {
+	p := &Policy{ChatInterval: time.Minute}
+	attention := func(st *Stanza) {
+		st.From = ""
+		st.To = ""
+		st.Content = ContentAttention
+	}
+	nextAlert := func(restarts bool) []Verdict {
+		a := newTold(t, p, registered("n1")...)
+		a.message(attention)
+		a.begin()
+		a.end(Reply{})
+		if restarts {
+			a.Account = restored(t, a.Account, p, a.now)
+		}
+		a.message(attention)
+		return a.d.Verdicts
+	}
+	assert.Equal(t, nextAlert(false), nextAlert(true))
+}
+
 // TestSnapshotRemovedRegistrations checks that pending notifications of removed
 // or disabled registrations are dropped when an account is restored.
 func TestSnapshotRemovedRegistrations(t *testing.T) {
