@@ -108,10 +108,15 @@ func (n *Node) shouldReconnect(probe nats.Options) bool {
 // probeOptions returns options that reach NATS and log in like o. They have
 // none of the host's handlers for the events of its connection.
 func probeOptions(o *nats.Options) nats.Options {
+	// Options.Timeout does not limit a Dialer, which Connect has always set.
+	dialer := *o.Dialer
+	if dialer.Timeout <= 0 || dialer.Timeout > timing.ServerSilent {
+		dialer.Timeout = timing.ServerSilent
+	}
 	return nats.Options{
 		Name:           o.Name,
 		Timeout:        min(o.Timeout, timing.ServerSilent),
-		Dialer:         o.Dialer,
+		Dialer:         &dialer,
 		CustomDialer:   o.CustomDialer,
 		SkipHostLookup: o.SkipHostLookup,
 
@@ -141,9 +146,12 @@ func probeOptions(o *nats.Options) nats.Options {
 // wait for it.
 func (n *Node) canConnect(o nats.Options) bool {
 	servers := n.conn.ServerPool()
-	// The connected server is usually the first one, so try it last. Attempts
-	// must not overlap, because they call the host's dialer and callbacks.
-	slices.Reverse(servers)
+	// The attempts have the order of a reconnection, in which the connected
+	// server comes last (nats.Conn.selectNextServer). It is usually the first
+	// in the pool. They must not overlap, because they call the host's dialer.
+	if len(servers) > 1 {
+		servers = append(servers[1:], servers[0])
+	}
 	works := make(chan bool, 1)
 	go func() {
 		works <- slices.ContainsFunc(servers, func(s nats.Server) bool {

@@ -160,31 +160,40 @@ func TestBusyServerGetsNoProbe(t *testing.T) {
 		dialer := new(refusingNetwork)
 		n := fakeNode(t.Context(), conn)
 		assert.False(t, n.shouldReconnect(nats.Options{CustomDialer: dialer}))
-		assert.Zero(t, dialer.dials.Load())
+		assert.Empty(t, dialer.dialled)
 	})
 }
 
 // refusingNetwork is a nats.CustomDialer that fails after a second.
-type refusingNetwork struct{ dials atomic.Int64 }
+type refusingNetwork struct{ dialled []string }
 
-func (r *refusingNetwork) Dial(string, string) (net.Conn, error) {
-	r.dials.Add(1)
+func (r *refusingNetwork) Dial(_, address string) (net.Conn, error) {
+	r.dialled = append(r.dialled, address)
 	time.Sleep(time.Second)
 	return nil, syscall.ECONNREFUSED
 }
 
-// The host's dialer need not be safe for simultaneous use.
-func TestProbesDoNotOverlap(t *testing.T) {
+func TestOrderOfProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn, err := nats.Connect("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3",
-			nats.InProcessServer(backloggedServer{}))
+			nats.DontRandomize(), nats.InProcessServer(backloggedServer{}))
 		require.NoError(t, err)
 		defer conn.Close()
 		began := time.Now()
+		dialer := new(refusingNetwork)
 		n := fakeNode(t.Context(), conn)
-		assert.False(t, n.canConnect(nats.Options{CustomDialer: new(refusingNetwork)}))
-		assert.Equal(t, 3*time.Second, time.Since(began))
+		assert.False(t, n.canConnect(nats.Options{CustomDialer: dialer}))
+		assert.Equal(t, []string{"127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:1"}, dialer.dialled)
+		assert.Equal(t, 3*time.Second, time.Since(began), "the attempts must not overlap")
 	})
+}
+
+func TestProbeLimitsDialer(t *testing.T) {
+	for _, timeout := range []time.Duration{0, time.Minute} {
+		host := &nats.Options{Dialer: &net.Dialer{Timeout: timeout}}
+		assert.Equal(t, timing.ServerSilent, probeOptions(host).Dialer.Timeout)
+		assert.Equal(t, timeout, host.Dialer.Timeout)
+	}
 }
 
 // stallingNetwork is a nats.CustomDialer with NATS servers that only answer
