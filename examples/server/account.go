@@ -347,7 +347,13 @@ func (x *session) send(o outgoing) {
 	}
 	x.count(&o)
 	x.endIfOverflowing()
-	if x.inactive && canWait(o.el) {
+	switch {
+	case !x.inactive:
+	// This presence tells the library that the client has joined or left a room.
+	// It must follow those of the other occupants (XEP-0045 §7.2.2).
+	case x.stream != nil && isAboutClient(o.el):
+		x.sendHeldBack()
+	case canWait(o.el):
 		x.holdBack(o)
 		return
 	}

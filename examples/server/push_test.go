@@ -223,6 +223,28 @@ func TestRoomAnswersEndedSession(t *testing.T) {
 	})
 }
 
+// An inactive phone leaves a room in which the laptop stays. The server must
+// not hold back the room's answer, or the phone would seem to miss each line.
+func TestInactiveClientLeavesRoom(t *testing.T) {
+	bubble(t, func(w *world) {
+		room := w.room()
+		laptop := w.connect("juliet", "laptop")
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		w.ok(room.Seat(laptop.JID, "juliet", false))
+		w.ok(room.Seat(phone.JID, "juliet", false))
+		settle()
+		w.ok(phone.Nonza(element.New(nsCSI, "inactive")))
+		settle()
+		w.ok(room.Seat(phone.JID, "juliet", true))
+		settle()
+		w.drop(phone)
+		_, err := room.Say("romeo", "Good morning", laptop.JID)
+		w.ok(err)
+		w.published(time.Minute)
+	})
+}
+
 // TestNodeRevoked sends a notice that a push service has revoked a node
 // (XEP-0357 §8). From any other sender, it must be treated as an ordinary
 // message.
