@@ -198,6 +198,35 @@ var ordinaryDay = []situation{
 		play:  func(d *day) { d.joinBridgedGroup(d.desk) },
 		want:  alerts{0, 0, 0},
 	},
+	{
+		name: "the history after the desktop has joined again",
+		desk: "member", phone: "member",
+		play: func(d *day) {
+			d.desk.FromClient(joinRequest)
+			d.joinBridgedGroup(d.desk)
+		},
+		want: alerts{0, 0, 0},
+	},
+	{
+		name: "a delayed line after that history",
+		desk: "member", phone: "member",
+		play: func(d *day) {
+			d.desk.FromClient(joinRequest)
+			d.joinBridgedGroup(d.desk)
+			d.say(hello + serverDelay)
+		},
+		want: alerts{0, 1, 1},
+	},
+	{
+		name: "a line after the group has taken a second join for a status",
+		desk: "member", phone: "member",
+		play: func(d *day) {
+			d.desk.FromClient(joinRequest)
+			d.desk.join("member")
+			d.say(hello + stampOfGateway)
+		},
+		want: alerts{0, 1, 1},
+	},
 
 	// A bot changes a placeholder with drafts, and then with its answer.
 	{
@@ -304,6 +333,9 @@ const (
 	stampOfGateway = `<delay xmlns="urn:xmpp:delay" from="rooms.example.net" ` +
 		`stamp="2000-01-01T00:00:00Z"/>`
 )
+
+var joinRequest = el(`<presence to="%s/Jul"><x xmlns="http://jabber.org/protocol/muc"/></presence>`,
+	room)
 
 // dayServer contains differences between servers that must change no alert.
 type dayServer struct{ hasHook, hasRestarted bool }
