@@ -1,6 +1,7 @@
 package parity_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -136,4 +137,35 @@ func TestAcknowledgedRequest(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The list of Policy.CarryStanzas survives a partial failure and a restart.
+func TestCarryStanzas(t *testing.T) {
+	cfg := push.Config{Policy: push.Policy{CarryStanzas: true, IncludeBody: true}}
+	inStory(t, cfg, func(s story) {
+		s.service.SetReply(func(_ context.Context, n *push.Notification) error {
+			if len(n.Carried) == 3 {
+				return &push.PartialError{Accepted: n.Carried[:1], Err: errLater}
+			}
+			return errLater
+		})
+		s.raise(spam(juliet, "1"), message(juliet, "2"), call(juliet))
+		s.until("a part is accepted", func() bool {
+			return !s.inspect(juliet).Registrations[0].Health.Succeeded.IsZero()
+		})
+		s.stop()
+		s.service.Take()
+		s.service.SetReply(nil)
+		s.start(cfg)
+
+		list := s.awaitSent(1)[0].Carried
+		require.Len(s, list, 2)
+		require.Equal(s, "2", list[0].Archive)
+		require.Equal(s, "Hi", list[0].Stanza.Body)
+		require.Equal(s, romeo, list[1].Stanza.From)
+		ringing := list[1].Stanza.Details.Call
+		require.Equal(s, "c1", ringing.ID)
+		require.Equal(s, []string{"audio"}, ringing.Media)
+		require.WithinDuration(s, time.Now(), ringing.Sent, 2*patience)
+	})
 }

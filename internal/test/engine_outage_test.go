@@ -1,0 +1,59 @@
+package test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	. "github.com/xmpp-push/push"
+)
+
+// TestOutageWarning sends some accounts a message each minute, for an hour and
+// a half. Their publishes fail.
+func TestOutageWarning(t *testing.T) {
+	wait := &ReplyError{Type: "wait", Condition: "internal-server-error"}
+	for name, c := range map[string]struct {
+		err      error
+		accounts int
+		// worksEvery is the number of minutes between two successful publishes
+		// for another account, or zero.
+		worksEvery int
+		want       int
+	}{
+		"an expired key":          {wait, 5, 0, 2},
+		"no connection":           {ErrNotReached, 5, 0, 2},
+		"few devices":             {wait, 4, 0, 0},
+		"a busy service works":    {wait, 10, 1, 0},
+		"a quiet service works":   {wait, 10, 30, 0},
+		"the service is not used": {ErrUnsendable, 10, 0, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			service := PublisherFunc(func(_ context.Context, n *Notification) error {
+				if n.Account == juliet {
+					return nil
+				}
+				return c.err
+			})
+			log := &lines{level: slog.LevelWarn}
+			e := newEngine(t, Config{Publisher: service, Logger: slog.New(log)})
+			for minute := range 90 {
+				st := message(fmt.Sprint(minute))
+				for i := range c.accounts {
+					raise(t, e, st, fmt.Sprintf("u%d@example.com", i))
+				}
+				pass(time.Minute)
+				if c.worksEvery > 0 && minute%c.worksEvery == 0 {
+					raise(t, e, st, juliet)
+				}
+			}
+			_ = closeWithin(t, e, time.Minute)
+			assert.Equal(t, c.want, strings.Count(log.String(), "accepts no notifications"), name)
+		})
+	}
+}
