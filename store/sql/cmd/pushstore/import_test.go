@@ -478,7 +478,7 @@ func writeLines(w io.Writer, n int) {
 
 // TestImportPage reads the example in the README.
 func TestImportPage(t *testing.T) {
-	page, err := os.ReadFile("../../README.md")
+	page, err := os.ReadFile("README.md")
 	require.NoError(t, err)
 	rs, err := readRegistrations(regexp.MustCompile("(?s)```csv\n(.*?)```").FindSubmatch(page)[1])
 	require.NoError(t, err)

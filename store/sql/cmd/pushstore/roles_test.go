@@ -14,7 +14,7 @@ import (
 	"github.com/xmpp-push/push/store/sql/postgres"
 )
 
-// TestSeparateAdministrator follows docs/operators.md with two roles. The
+// TestSeparateAdministrator follows README.md with two roles. The
 // server must find what the administrator has imported, and be able to change
 // it.
 func TestSeparateAdministrator(t *testing.T) {
