@@ -79,7 +79,7 @@ func TestCommands(t *testing.T) {
 			// the page names it in its text.
 			there := func(path string) bool {
 				return slices.ContainsFunc([]string{
-					c.dir, "..", "../cluster/jetstream",
+					c.dir, "..", "../cluster/jetstream", "../store/sql",
 				}, func(dir string) bool {
 					_, err := os.Stat(filepath.Join(dir, strings.TrimSuffix(path, "/...")))
 					return err == nil
