@@ -24,18 +24,18 @@ func findAll(t *testing.T, file, pattern string) [][]string {
 	return matches
 }
 
-// TestProsodyCases checks that each case on the page exists, and has the event
+// TestProsodyCases checks that each rule on the page has a case with the event
 // of its row.
 func TestProsodyCases(t *testing.T) {
-	events := make(map[string]string) // by the name of the case
-	for _, m := range findAll(t, "../rules_test.go", `(?s)name: +"(.*?)",(.*?)want:`) {
-		events[m[1]] = m[2]
+	cases := make(map[string]string) // the code of all cases of a rule
+	for _, m := range findAll(t, "../rules_test.go", `(?s)name: +"(R\d+) (.*?)want:`) {
+		cases[m[1]] += m[2]
 	}
-	for _, row := range findAll(t, "prosody.md", `\| ([^|]+) \| (R\d+ .*) \|`) {
-		name := row[2]
-		assert.NotEmpty(t, events[name], "rules_test.go has no case %q", name)
+	for _, row := range findAll(t, "prosody.md", `\| ([^|]+) \| (R\d+) \|`) {
+		rule := row[2]
+		assert.NotEmpty(t, cases[rule], "rules_test.go has no case for %s", rule)
 		if !strings.HasPrefix(row[1], "none") {
-			assert.Contains(t, events[name], "push."+strings.Trim(row[1], "`")+"{", name)
+			assert.Contains(t, cases[rule], "push."+strings.Trim(row[1], "`")+"{", rule)
 		}
 	}
 }
