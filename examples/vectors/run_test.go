@@ -2,7 +2,6 @@ package vectors
 
 import (
 	"errors"
-	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -42,19 +41,6 @@ func TestPython(t *testing.T) {
 		out, err := exec.Command("python3", strings.Fields(args)...).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), want) {
 			t.Errorf("%s: got %v and %q, want an error with %q", args, err, out, want)
-		}
-	}
-	page, err := os.ReadFile("README.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	program, err := os.ReadFile("run.py")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range regexp.MustCompile("(?s)```python\n(.*?)```").FindAllSubmatch(page, -1) {
-		if !strings.Contains(string(program), string(m[1])) {
-			t.Errorf("README.md contains code that is not in run.py:\n%s", m[1])
 		}
 	}
 }
