@@ -29,7 +29,8 @@ var impureName = regexp.MustCompile(
 		`^time\.(Now|Since|Until|Sleep|After|AfterFunc|NewTimer|NewTicker|Tick)$`)
 
 // TestCoreIsPure checks that the core has no clock, lock, goroutine or I/O, and
-// uses nothing but constants from the other files of its package.
+// uses nothing but constants from the other files of its package. The core may
+// use random numbers, for hashes and for encryption.
 func TestCoreIsPure(t *testing.T) {
 	// Each exception excuses a single use.
 	exceptions := []string{
