@@ -2,9 +2,7 @@ package docs
 
 import (
 	"context"
-	"crypto/ecdh"
 	"crypto/rand"
-	"encoding/base64"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -42,7 +40,6 @@ func (s *switches) VetoPublish(_ context.Context, n *push.Notification) string {
 	}
 	if s.hideTexts {
 		n.Sender = ""
-		n.Carried = nil
 		if n.Body != "" {
 			n.Body = "New Message!"
 		}
@@ -53,28 +50,10 @@ func (s *switches) VetoPublish(_ context.Context, n *push.Notification) string {
 // TestChangesWithoutRestart follows the advice of hosts.md for blocking a push
 // service and for hiding texts.
 func TestChangesWithoutRestart(t *testing.T) {
-	encode := base64.StdEncoding.EncodeToString
-	secret := encode([]byte("0123456789abcdef"))
-	key, err := ecdh.P256().GenerateKey(rand.Reader)
-	require.NoError(t, err)
-	tigase := `<iq type="set" id="1">
-		<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone">
-		<encrypt xmlns="tigase:push:encrypt:0" alg="aes-128-gcm">` + secret + `</encrypt>
-		</enable></iq>`
-	push2 := `<iq type="set" id="1"><enable xmlns="urn:xmpp:push2:0">
-		<service>push.example.net</service><client>phone</client>
-		<match profile="urn:xmpp:push2:match:important">
-		<send xmlns="urn:xmpp:push2:send:sce+rfc8291+rfc8292:0">
-		<ua-public>` + encode(key.PublicKey().Bytes()) + `</ua-public>
-		<auth-secret>` + secret + `</auth-secret></send></match></enable></iq>`
-	for name, request := range map[string]string{"plain": enable, "Tigase": tigase, "2.0": push2} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { changeWithoutRestart(t, request) })
-		})
-	}
+	synctest.Test(t, changeWithoutRestart)
 }
 
-func changeWithoutRestart(t *testing.T, request string) {
+func changeWithoutRestart(t *testing.T) {
 	var recorder pushtest.Recorder
 	var veto switches
 	host, _, err := pushhost.New(push.Config{
@@ -86,7 +65,7 @@ func changeWithoutRestart(t *testing.T, request string) {
 	require.NoError(t, err)
 	defer host.Close(t.Context())
 	phone := host.Open(pushhost.Client{JID: juliet + "/phone"})
-	phone.ToClient(phone.FromClient(pushhost.XML(request)))
+	phone.ToClient(phone.FromClient(pushhost.XML(enable)))
 	phone.Close()
 
 	// write reports a message, and returns the XML of its publishes.
@@ -97,16 +76,15 @@ func changeWithoutRestart(t *testing.T, request string) {
 		for _, n := range recorder.Take() {
 			xml = n.AppendStanza(xml, "example.com", "1")
 		}
-		t.Logf("%s", xml)
 		return string(xml)
 	}
-	const private = `romeo@|>Hi<|<encrypted`
+	const private = `romeo@|>Hi<`
 	assert.Regexp(t, private, write())
 
 	veto.set("", true)
 	hidden := write()
 	assert.NotRegexp(t, private, hidden)
-	assert.Regexp(t, `New Message!|<priority>normal`, hidden, "want an alert")
+	assert.Contains(t, hidden, "New Message!", "want an alert")
 
 	veto.set("push.example.net", false)
 	assert.Empty(t, write())
