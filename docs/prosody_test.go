@@ -54,7 +54,7 @@ func TestProsodySettings(t *testing.T) {
 		"use MaxRegistrations")
 	assert.NoError(t, policy.SetEnv("PUSH_", []string{"PUSH_MAX_ERRORS=3"}), "our own name")
 
-	for _, m := range findAll(t, "prosody.md", "`(\\w+)=(.*?)`") {
+	for _, m := range findAll(t, "prosody.md", "`([A-Za-z]+)=(.*?)`") {
 		require.NoError(t, policy.Set(m[1]+"="+m[2]))
 		assert.Equal(t, m[2], maps.Collect(policy.Settings())[m[1]], m[1])
 	}
