@@ -19,6 +19,7 @@ import (
 	"mellium.im/sasl"
 
 	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -161,5 +162,51 @@ func TestClientsNameTheStep(t *testing.T) {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		})
+	}
+}
+
+// afterConflict connects a client, ends its stream with <conflict/>, and calls
+// f. It returns the failures, including the explanation of Integration.
+func afterConflict(t *testing.T, f func(*story, *client)) (failures string) {
+	synctest.Test(t, func(t *testing.T) {
+		server := &login{mechanism: sasl.Plain}
+		failures = failing(t, func(t testing.TB) {
+			phone := Clients(t, server.config()).Connect("juliet", "phone").(*client)
+			fmt.Fprint(server.conn,
+				`<s:error><conflict xmlns="urn:ietf:params:xml:ns:xmpp-streams"/></s:error>`)
+			server.conn.Close()
+			synctest.Wait()
+			s := &story{TB: t, client: phone}
+			f(s, phone)
+			s.explain(probe.Created{})
+		})
+	})
+	return failures
+}
+
+func TestStreamErrorExplainsFailedStep(t *testing.T) {
+	got := afterConflict(t, func(_ *story, c *client) { c.Send([]byte(`<presence/>`)) })
+	require.Contains(t, got, "<conflict")
+}
+
+func TestStreamErrorExplainsWrongPush(t *testing.T) {
+	got := afterConflict(t, func(s *story, _ *client) { s.wrongPush("unexpected alert", "") })
+	require.Regexp(t, "juliet/phone with .*<conflict", got)
+}
+
+func TestStreamErrorAloneIsNoFailure(t *testing.T) {
+	require.Empty(t, afterConflict(t, func(_ *story, c *client) { c.Close() }))
+}
+
+func TestLoginForgetsStreamError(t *testing.T) {
+	for name, again := range map[string]func(*client){
+		"Resume":  func(c *client) { c.Resume(c) },
+		"Connect": func(c *client) { c.Connect("juliet", "phone") },
+	} {
+		got := afterConflict(t, func(s *story, c *client) {
+			again(c)
+			s.wrongPush("unexpected alert", "")
+		})
+		require.NotContains(t, got, "conflict", name)
 	}
 }
