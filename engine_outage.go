@@ -34,7 +34,7 @@ func (o *outageWarning) note(n *Notification, reply Reply, now instant, policy *
 	if !reply.mayBeOutage() {
 		return false
 	}
-	if len(o.accounts) == 0 {
+	if len(o.accounts) < policy.BreakAfter { // one bad device must not start the time
 		o.warnAt = max(o.warnAt, now+instant(warnAfter))
 	}
 	// In a quiet hour, a working service may get only retries for bad devices.

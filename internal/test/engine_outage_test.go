@@ -57,3 +57,20 @@ func TestOutageWarning(t *testing.T) {
 		})
 	}
 }
+
+// The five minutes begin when five accounts have failed. That also holds if the
+// failures are far apart, and are not tried again.
+func TestOutageWarningOnQuietServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &lines{level: slog.LevelWarn}
+		service := refusing("cancel", "registration-required")
+		e := newEngine(t, Config{Publisher: service, Logger: slog.New(log)})
+		for i := range 6 {
+			assert.NotContains(t, log.String(), "accepts no notifications")
+			raise(t, e, message("1"), fmt.Sprintf("u%d@example.com", i))
+			pass(30 * time.Minute)
+		}
+		assert.Contains(t, log.String(), "accepts no notifications")
+		closeAtOnce(t, e)
+	})
+}
