@@ -227,6 +227,17 @@ var ordinaryDay = []situation{
 		},
 		want: alerts{0, 1, 1},
 	},
+	{
+		name: "a delayed line after a status, long after an unanswered join",
+		desk: "member", phone: "member",
+		play: func(d *day) {
+			d.desk.FromClient(joinRequest)
+			time.Sleep(time.Hour)
+			d.desk.join("member")
+			d.say(hello + serverDelay)
+		},
+		want: alerts{0, 1, 1},
+	},
 
 	// A bot changes a placeholder with drafts, and then with its answer.
 	{
