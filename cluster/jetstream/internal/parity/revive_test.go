@@ -28,7 +28,9 @@ func TestSessionOfRevivedDevice(t *testing.T) {
 				w.start(push.Config{})
 				w.logIn()
 				w.raise(c.before...)
-				w.service.SetReply(func(context.Context, *push.Notification) error { return errGone })
+				w.service.SetReply(func(context.Context, *push.Notification) error {
+					return errGone
+				})
 				w.raise(push.Offline{Account: juliet, Stanza: message(juliet, "1").Stanza})
 				w.until("the device is revived", func() bool {
 					n, err := w.Revive(w.limited(), push.Revival{Service: phone.Service})
