@@ -279,6 +279,13 @@ func (s *Services) Now(now time.Time, engine []push.ServiceStatus, w *Waiting) m
 	for _, l := range s.Listed {
 		all[l] = Service{}
 	}
+	// An idle service is included, because the alerts go on using the last
+	// value of a time series that has ended.
+	s.mu.RLock()
+	for name := range s.names {
+		all[name] = Service{}
+	}
+	s.mu.RUnlock()
 	change := func(service string, f func(n *Service)) {
 		name := s.Name(service)
 		n := all[name]

@@ -85,6 +85,14 @@ func TestServicesThatFail(t *testing.T) {
 	assert.LessOrEqual(t, known, maxFailedAccounts)
 }
 
+// TestIdleServiceKeepsState checks that the gauges of a service with its own
+// label return to zero, and do not vanish.
+func TestIdleServiceKeepsState(t *testing.T) {
+	s := Services{Max: 1}
+	s.Accepted("a.example")
+	assert.Equal(t, map[string]Service{"a.example": {}}, s.Now(time.Now(), nil, new(Waiting)))
+}
+
 // TestSilentServiceGetsLabel checks a service that does not answer, and
 // therefore gets few notifications at a time. It must get its own label as soon
 // as several accounts wait for it, even if only a few notifications have
