@@ -182,6 +182,39 @@ type recorder trace.RecorderStats
 
 func (r *recorder) Stats() trace.RecorderStats { return trace.RecorderStats(*r) }
 
+// TestRefusedToken checks that a Web Push service that refuses the server's
+// token counts as refusing its users, and that a busy service does not.
+func TestRefusedToken(t *testing.T) {
+	for condition, want := range map[string]float64{"not-authorized": 3, "resource-constraint": 0} {
+		synctest.Test(t, func(t *testing.T) {
+			reader := sdkmetric.NewManualReader()
+			meters := sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))
+			tel, err := New(Config{Meter: meters.Meter("push")})
+			require.NoError(t, err)
+			e, err := push.New(push.Config{
+				Host: "example.com", Observer: tel.Observer(),
+				Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+					return &push.ReplyError{Type: "wait", Condition: condition}
+				}),
+			})
+			require.NoError(t, err)
+			defer e.Close(t.Context())
+			tel.Watch(e)
+			key := push.Key{Service: "push.example.net", Node: "n"}
+			for _, account := range []string{"a@example.com", "b@example.com", "c@example.com"} {
+				session := push.SessionID{Account: account}
+				_, err := e.Handle(t.Context(), push.PushEnable{Session: session, Key: key})
+				require.NoError(t, err)
+				_, err = e.Handle(t.Context(), push.Ping{Account: account})
+				require.NoError(t, err)
+			}
+			synctest.Wait()
+			got := collect(t, reader).values["push.service.refused_accounts push.example.net"]
+			assert.Equal(t, want, got, condition)
+		})
+	}
+}
+
 func TestRecorderLosses(t *testing.T) {
 	reader := sdkmetric.NewManualReader()
 	tel, err := New(Config{

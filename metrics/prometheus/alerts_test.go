@@ -113,6 +113,11 @@ var faults = []fault{{
 	publish: always(refusal("auth", "forbidden")), lasts: 26 * time.Minute,
 	rings: map[time.Duration][]string{7 * time.Minute: {refuses}, 13 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 28 * time.Minute: nil, 45 * time.Minute: nil},
 }, {
+	name:    "a Web Push service refuses the server's token",
+	devices: 12,
+	publish: always(refusal("wait", "not-authorized")), lasts: 26 * time.Minute,
+	rings: map[time.Duration][]string{7 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 45 * time.Minute: nil},
+}, {
 	name:    "a push service does not answer",
 	devices: 10,
 	publish: always(errors.New("no answer")), lasts: 30 * time.Minute,

@@ -215,7 +215,7 @@ func (m *Metrics) countSent(_ time.Time, n *push.Notification) {
 func (m *Metrics) countReplied(
 	at time.Time, n *push.Notification, reply push.Reply, res push.Result, took time.Duration,
 ) {
-	if named := m.sources.Services.Replied(at, n, res.Outcome); named != "" {
+	if named := m.sources.Replied(at, n, reply, res.Outcome); named != "" {
 		m.createReplySeries(named)
 	}
 	name := m.sources.Services.Name(n.Service)

@@ -198,6 +198,22 @@ func (s *Sources) NameServices(listed []string, limit int) {
 	s.Services.Max = max(limit, 0)
 }
 
+// Replied passes the result of a publish to [metrics.Services.Replied], and
+// returns what that method returns.
+//
+// If a Web Push service refuses the server's token, package webpush replies
+// with wait/not-authorized, so that no browser is disabled. The outcome is then
+// transient. But no retry succeeds until the operator acts, so the reply counts
+// as a refusal here.
+func (s *Sources) Replied(
+	at time.Time, n *push.Notification, reply push.Reply, outcome push.Outcome,
+) (named string) {
+	if outcome == push.OutcomeTransient && reply.Condition == "not-authorized" {
+		outcome = push.OutcomeRefused
+	}
+	return s.Services.Replied(at, n, outcome)
+}
+
 // The exporters declare these interfaces too, for their documentation.
 type (
 	Engine   interface{ Services() []push.ServiceStatus }
