@@ -5,6 +5,12 @@
 # use two time windows. The long window shows how many operations failed. The short window shows whether
 # they still fail, so that the alert ends soon after the fault.
 #
+# After a failed scrape, a node's series have no current value. An alert would then end and begin again, or
+# fire because a sum lacks the node. So the rules read a gauge with last_over_time. Its 150 seconds are
+# enough for one failed scrape at the longest interval. A node that has stopped counts for as long.
+#
+# A restart resets what the server has counted. So an alert can end, and fires again if the fault lasts.
+#
 # docs/runbook.md says what to do about each alert.
 groups:
   - name: push
@@ -13,19 +19,19 @@ groups:
       # the label of the metric to exported_service. In these series, service is always the push service.
       - record: push:service_waiting_accounts:sum
         expr: |
-          sum by (service) (label_replace(push_service_waiting_accounts,
+          sum by (service) (label_replace(last_over_time(push_service_waiting_accounts[150s]),
             "service", "$1", "exported_service", "(.+)"))
       - record: push:service_refused_accounts:sum
         expr: |
-          sum by (service) (label_replace(push_service_refused_accounts,
+          sum by (service) (label_replace(last_over_time(push_service_refused_accounts[150s]),
             "service", "$1", "exported_service", "(.+)"))
       - record: push:service_broken:max
         expr: |
-          max by (service) (label_replace(push_service_broken,
+          max by (service) (label_replace(last_over_time(push_service_broken[150s]),
             "service", "$1", "exported_service", "(.+)"))
       - record: push:service_oldest_waiting_seconds:max
         expr: |
-          max by (service) (label_replace(push_service_oldest_waiting_seconds,
+          max by (service) (label_replace(last_over_time(push_service_oldest_waiting_seconds[150s]),
             "service", "$1", "exported_service", "(.+)"))
       - record: push:replies:rate5m
         expr: |
@@ -69,9 +75,9 @@ groups:
       - alert: PushPublishesFailing
         expr: |
           sum by (service) (push:replies:rate15m{outcome=~"transient|refused|failed"})
-            > 0.1 * sum by (service) (push:replies:rate15m{outcome!="fatal"})
+            > 0.1 * sum by (service) (push:replies:rate15m{outcome!~"fatal|dropped|postponed"})
           and sum by (service) (push:replies:rate5m{outcome=~"transient|refused|failed"})
-            > 0.1 * sum by (service) (push:replies:rate5m{outcome!="fatal"})
+            > 0.1 * sum by (service) (push:replies:rate5m{outcome!~"fatal|dropped|postponed"})
           and sum by (service) (push:replies:rate15m{outcome=~"transient|refused|failed"}) * 15 * 60 > 50
           and sum by (service) (push:replies:rate5m{outcome="accepted"}) > 0
         for: 10m
@@ -108,28 +114,58 @@ groups:
           summary: 'a push service cannot connect back to this server, for {{ $value | printf "%.0f" }} notifications in an hour'
           description: Notifications go out, but no reply arrives. Phones probably ring, up to three times for each message.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushnowayback
-      # increase ignores the first value of a time series. If the time series is younger than 30 minutes, its whole value is
-      # an increase, so this rule adds it.
+      # increase misses what a new process has counted before its first scrape. So this rule also subtracts the last value
+      # before the 30 minutes from the latest value, and takes the larger result. If there is no earlier value, or the counter
+      # was reset, the whole latest value counts. A process that is known to be older needs only increase.
+      #
+      # Nodes that share a database count each other's changes with the reason "elsewhere", so that reason is left out.
       - record: push:registrations_disabled:increase30m
         expr: |
           sum(
-            (push_registration_changes_total{change="disabled"} unless push_registration_changes_total offset 30m)
-            or increase(push_registration_changes_total{change="disabled"}[30m])
+            (
+              (
+                last_over_time(push_registration_changes_total{change="disabled",reason="errors"}[30m])
+                  - last_over_time(push_registration_changes_total{change="disabled",reason="errors"}[1d] offset 30m) >= 0
+                or last_over_time(push_registration_changes_total{change="disabled",reason="errors"}[30m])
+              )
+              unless on (job, instance) last_over_time(process_start_time_seconds[30m]) < time() - 30 * 60
+            )
+            > increase(push_registration_changes_total{change="disabled",reason="errors"}[30m])
+            or increase(push_registration_changes_total{change="disabled",reason="errors"}[30m])
+          )
+      # Each node of a cluster counts its own devices. The nodes of any other job share a database, and each counts all devices.
+      - record: push:registrations_in_use:sum
+        expr: |
+          sum(
+            sum by (job) (last_over_time(push_registrations{state!="disabled"}[150s]))
+              and on (job) last_over_time(push_cluster_partitions_configured[150s])
+            or max by (job) (sum by (job, instance) (last_over_time(push_registrations{state!="disabled"}[150s])))
           )
       - alert: PushRegistrationsDisabled
+        # A server that is down has no count of its devices, so an earlier count is used. A new process has a count from its
+        # second scrape on, and the alert waits for that. Without WatchRegistrations, there is never a count.
         expr: |
           push:registrations_disabled:increase30m > 25
-          and push:registrations_disabled:increase30m > 0.02 * sum(push_registrations{state!="disabled"} or vector(0))
+          and push:registrations_disabled:increase30m
+            > 0.02 * sum(push:registrations_in_use:sum or max_over_time(push:registrations_in_use:sum[1h]) or vector(0))
+        for: 2m
         labels: {severity: warning}
         annotations:
           summary: '{{ $value | printf "%.0f" }} devices were disabled in half an hour, more than one in fifty'
           description: A few always are, because phones are lost. If there are many, a push service has lost its data or refuses this server.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushregistrationsdisabled
+      # The second half of the next two rules finds a fault of one node, which the calls of the other nodes would hide.
       - alert: PushStoreFailing
         expr: |
           sum(increase(push_store_errors_total[10m])) > 5
           and sum(increase(push_store_errors_total[10m])) > 0.05 * sum(increase(push_store_seconds_count[10m]))
           and sum(increase(push_store_errors_total[3m])) > 0
+          or max(
+            sum by (instance) (increase(push_store_errors_total[10m])) > 5
+            and sum by (instance) (increase(push_store_errors_total[10m]))
+              > 0.05 * sum by (instance) (increase(push_store_seconds_count[10m]))
+            and sum by (instance) (increase(push_store_errors_total[3m])) > 0
+          )
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -140,6 +176,10 @@ groups:
         expr: |
           histogram_quantile(0.5, sum by (le) (rate(push_store_seconds_bucket[5m]))) > 0.5
           and sum(increase(push_store_seconds_count[15m])) > 10
+          or max(
+            histogram_quantile(0.5, sum by (instance, le) (rate(push_store_seconds_bucket[5m]))) > 0.5
+            and sum by (instance) (increase(push_store_seconds_count[15m])) > 10
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -147,7 +187,7 @@ groups:
           description: Users whose devices are not in memory are notified late, and apps wait when they switch notifications on.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushstoreslow
       - alert: PushRecordingStopped
-        expr: push_recorder_failing > 0
+        expr: last_over_time(push_recorder_failing[150s]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -158,23 +198,29 @@ groups:
   - name: push-cluster
     rules:
       - alert: PushClusterPartitionWithoutOwner
+        # The first half applies if all live nodes were scraped. The second half uses the last value of each node.
         expr: |
           max by (job) (push_cluster_partitions_configured) - sum by (job) (push_cluster_partitions{state="owned"}) > 0
+          and count by (job) (push_cluster_nodes{state="alive"} > 0) >= max by (job) (push_cluster_nodes{state="alive"})
+          or max by (job) (last_over_time(push_cluster_partitions_configured[150s]))
+            - sum by (job) (last_over_time(push_cluster_partitions{state="owned"}[150s])) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: 'partitions of the cluster without an owner: {{ $value | printf "%.0f" }}'
-          description: Events of their users are accepted, but wait. A takeover takes some seconds, and this one does not end.
+          description: Events of their users are accepted, but wait. A takeover takes some seconds, and this one does not end. If Prometheus cannot scrape a running node, repair that first, because its partitions seem to have no owner.
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterpartitionwithoutowner
       - alert: PushClusterUnreadable
-        expr: max by (instance) (push_cluster_partitions{state="stuck"}) > 0 or max by (instance) (push_cluster_outdated) > 0
+        expr: |
+          max by (instance) (last_over_time(push_cluster_partitions{state="stuck"}[150s])) > 0
+          or max by (instance) (last_over_time(push_cluster_outdated[150s])) > 0
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} cannot read the data of the other nodes'
           description: The others have a later version of the program, or the log is damaged. This node makes no decisions.
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterunreadable
       - alert: PushClusterNodeMissing
-        expr: max by (job) (push_cluster_nodes{state="missing"}) > 0
+        expr: max by (job) (last_over_time(push_cluster_nodes{state="missing"}[150s])) > 0
         for: 15s
         labels: {severity: warning}
         annotations:
@@ -185,7 +231,7 @@ groups:
         # If a NATS server fails, events are refused for some seconds. This rule only fires if events are
         # refused for longer, or again within minutes.
         expr: |
-          max by (instance) (push_cluster_refusing_seconds) > 60
+          max by (instance) (last_over_time(push_cluster_refusing_seconds[150s])) > 60
           or sum by (instance) (increase(push_cluster_events_total{result="refused"}[5m])) > 0
           and sum by (instance) (increase(push_cluster_events_total{result="refused"}[5m] offset 5m)) > 0
         labels: {severity: critical}
@@ -194,8 +240,8 @@ groups:
           description: NATS has no leader, no majority or no space, or cannot be reached. With Config.Alone, the node decides alone meanwhile.
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterrefusing
       - alert: PushClusterLagging
-        expr: max by (instance) (push_cluster_lag_messages) > 10000
-        for: 2m
+        expr: max by (instance) (last_over_time(push_cluster_lag_messages[150s])) > 10000
+        for: 3m # longer than the last value of a stopped node counts
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has {{ $value | humanize }} unread messages of the log'
@@ -209,23 +255,23 @@ groups:
           description: The node, the network or the disk of NATS stalls for longer than the lease. Each time, some phones may be notified twice.
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterunsteady
       - alert: PushClusterBehind
-        expr: min by (instance) (push_cluster_behind) > 0
-        for: 2m
+        expr: min by (instance) (last_over_time(push_cluster_behind[150s])) > 0
+        for: 3m # longer than the last value of a stopped node counts
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} does not know which users have devices'
           description: It asks the owners of all users, which costs time. It cannot read the registrations in NATS, or reaches no more than half of the nodes.
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterbehind
       - alert: PushClusterCopyLate
-        expr: max by (job) (push_cluster_late_copies) > 0
-        for: 2m
+        expr: max by (job) (last_over_time(push_cluster_late_copies[150s])) > 0
+        for: 3m # longer than the last value of a stopped node counts
         labels: {severity: warning}
         annotations:
           summary: 'copies of the log or its buckets that are behind or missing: {{ $value | printf "%.0f" }}'
           description: A NATS server with the cluster's data is down, was removed, has a full disk, or does not keep up. If one more fails, the cluster can refuse events.
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclustercopylate
       - alert: PushClusterEdited
-        expr: max by (job) (push_cluster_edited_settings) > 0
+        expr: max by (job) (last_over_time(push_cluster_edited_settings[150s])) > 0
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -233,7 +279,7 @@ groups:
           description: Nodes accept no events while events could be lost. The overview and the logs name the settings.
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusteredited
       - alert: PushClusterUnreported
-        expr: max by (instance) (push_cluster_unreported_events) > 0
+        expr: max by (instance) (last_over_time(push_cluster_unreported_events[150s])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

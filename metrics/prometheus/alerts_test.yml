@@ -177,7 +177,7 @@ tests:
           - exp_labels: {severity: critical, job: push}
             exp_annotations:
               summary: 'partitions of the cluster without an owner: 22'
-              description: Events of their users are accepted, but wait. A takeover takes some seconds, and this one does not end.
+              description: Events of their users are accepted, but wait. A takeover takes some seconds, and this one does not end. If Prometheus cannot scrape a running node, repair that first, because its partitions seem to have no owner.
               runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterpartitionwithoutowner
       - eval_time: 10m
         alertname: PushClusterUnreadable
@@ -235,3 +235,79 @@ tests:
               summary: 'n0 decided 7 events alone that are not in the log yet'
               description: The node is still cut off, or the log does not accept them. Beyond 65536, the oldest are left out, and their phones may ring twice.
               runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterunreported
+
+  # In the following cases, no query may have a result. A query with absent checks that an alert fires.
+  - name: Prometheus is away for 40 minutes, and no device is disabled
+    interval: 1m
+    input_series:
+      - {series: 'push_registration_changes_total{job="push",instance="a",change="disabled",reason="errors"}', values: '300x39 stale _x39 300x35'}
+      - {series: 'push_registrations{job="push",instance="a",state="enabled"}', values: '5000x39 stale _x39 5000x35'}
+    promql_expr_test:
+      - {eval_time: 115m, expr: 'count_over_time(ALERTS{alertname="PushRegistrationsDisabled",alertstate="firing"}[1h])'}
+  - name: devices are disabled before the first scrape after a long downtime
+    interval: 1m
+    input_series:
+      - {series: 'push_registration_changes_total{job="push",instance="a",change="disabled",reason="errors"}', values: '4x39 stale _x39 300x15'}
+      - {series: 'push_registrations{job="push",instance="a",state="enabled"}', values: '5000x39 stale _x39 4700x15'}
+    promql_expr_test:
+      - {eval_time: 90m, expr: 'absent(ALERTS{alertname="PushRegistrationsDisabled",alertstate="firing"})'}
+  - name: the same, and the earlier process had disabled more
+    interval: 1m
+    input_series:
+      - {series: 'push_registration_changes_total{job="push",instance="a",change="disabled",reason="errors"}', values: '900x39 stale _x39 300x15'}
+      - {series: 'push_registrations{job="push",instance="a",state="enabled"}', values: '5000x39 stale _x39 4700x15'}
+    promql_expr_test:
+      - {eval_time: 90m, expr: 'absent(ALERTS{alertname="PushRegistrationsDisabled",alertstate="firing"})'}
+  - name: a new Prometheus scrapes an old process
+    interval: 1m
+    input_series:
+      - {series: 'push_registration_changes_total{job="push",instance="a",change="disabled",reason="errors"}', values: '300x10'}
+      - {series: 'push_registrations{job="push",instance="a",state="enabled"}', values: '5000x10'}
+      - {series: 'process_start_time_seconds{job="push",instance="a"}', values: '-86400x10'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushRegistrationsDisabled",alertstate="firing"}[10m])'}
+  - name: a large server disables a few devices, and is then down
+    interval: 1m
+    input_series:
+      - {series: 'push_registration_changes_total{job="push",instance="a",change="disabled",reason="errors"}', values: '0+5x20 stale'}
+      - {series: 'push_registrations{job="push",instance="a",state="enabled"}', values: '100000x20 stale'}
+    promql_expr_test:
+      - {eval_time: 40m, expr: 'count_over_time(ALERTS{alertname="PushRegistrationsDisabled",alertstate="firing"}[40m])'}
+  - name: a large server disables a few devices before it has counted them
+    interval: 1m
+    input_series:
+      - {series: 'push_registration_changes_total{job="push",instance="a",change="disabled",reason="errors"}', values: '30x10'}
+      - {series: 'push_registrations{job="push",instance="a",state="enabled"}', values: '_ _ 100000x8'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushRegistrationsDisabled",alertstate="firing"}[10m])'}
+  - name: a node of a cluster is not scraped for two minutes
+    interval: 15s
+    input_series:
+      - {series: 'push_cluster_partitions_configured{job="push",instance="a"}', values: '64x40'}
+      - {series: 'push_cluster_nodes{job="push",instance="a",state="alive"}', values: '2x40'}
+      - {series: 'push_cluster_partitions{job="push",instance="a",state="owned"}', values: '32x40'}
+      - {series: 'push_cluster_nodes{job="push",instance="b",state="alive"}', values: '2x15 stale _x7 2x16'}
+      - {series: 'push_cluster_partitions{job="push",instance="b",state="owned"}', values: '32x15 stale _x7 32x16'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushClusterPartitionWithoutOwner",alertstate="firing"}[10m])'}
+  - name: a node is killed and nobody takes over, so its last values must not delay the alert
+    interval: 1m
+    input_series:
+      - {series: 'push_cluster_partitions_configured{job="push",instance="a"}', values: '64x10'}
+      - {series: 'push_cluster_nodes{job="push",instance="a",state="alive"}', values: '2x4 1x5'}
+      - {series: 'push_cluster_partitions{job="push",instance="a",state="owned"}', values: '32x10'}
+      - {series: 'push_cluster_nodes{job="push",instance="b",state="alive"}', values: '2x4 stale'}
+      - {series: 'push_cluster_partitions{job="push",instance="b",state="owned"}', values: '32x4 stale'}
+    promql_expr_test:
+      - {eval_time: 6m, expr: 'absent(ALERTS{alertname="PushClusterPartitionWithoutOwner",alertstate="firing"})'}
+  - name: a node stops just after it has reported faults that pass
+    interval: 1m
+    input_series:
+      - {series: 'push_cluster_behind{job="push",instance="a"}', values: '0x4 1 stale'}
+      - {series: 'push_cluster_lag_messages{job="push",instance="a"}', values: '0x4 30000 stale'}
+      - {series: 'push_cluster_late_copies{job="push",instance="a"}', values: '0x4 1 stale'}
+      - {series: 'push_cluster_late_copies{job="push",instance="b"}', values: '0x10'}
+    promql_expr_test:
+      - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushClusterBehind",alertstate="firing"}[10m])'}
+      - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushClusterLagging",alertstate="firing"}[10m])'}
+      - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushClusterCopyLate",alertstate="firing"}[10m])'}
