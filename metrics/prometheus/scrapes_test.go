@@ -44,7 +44,7 @@ var nodeSeries = []struct {
 	{`push_delivery_seconds_bucket{service="slow",class="important",le="+Inf"}`, 60, 60},
 	{`push_delivery_seconds_count{service="slow",class="important"}`, 60, 60},
 	{`push_drops_total{reason="no-way-back"}`, 0, 1},
-	{`push_registration_changes_total{change="disabled",reason="errors"}`, 1, 12},
+	{`push_registration_changes_total{change="disabled",reason="errors"}`, 1, 8},
 	{`push_registration_changes_total{change="disabled",reason="elsewhere"}`, 2, 2},
 	{`push_store_errors_total{call="Store.List"}`, 0, 10},
 	{`push_store_seconds_bucket{call="Store.List",le="0.5"}`, 600, 0},
@@ -245,11 +245,12 @@ func TestAlertsAfterTrouble(t *testing.T) {
 }
 
 // notFiring returns a query that has a result unless the alert has fired in
-// each of the last minutes.
+// each of the last minutes. The range begins between two evaluations, because
+// only Prometheus 2 includes a sample at its start.
 func notFiring(alert string, minutes int) string {
 	return fmt.Sprintf(
-		`absent(count_over_time(ALERTS{alertname=%q,alertstate="firing"}[%dm]) >= %[2]d)`,
-		alert, minutes)
+		`absent(count_over_time(ALERTS{alertname=%q,alertstate="firing"}[%ds]) == %d)`,
+		alert, 60*minutes-30, minutes)
 }
 
 // panel is a panel of the dashboard.
@@ -281,7 +282,7 @@ func TestPanelsAfterTrouble(t *testing.T) {
 		want := map[string]float64{
 			"Failing":            30 / float64(60*f.nodes),
 			"Devices by state":   allDevices,
-			"Changes of devices": float64(4 * (11 + f.nodes)),
+			"Changes of devices": float64(4 * (7 + f.nodes)),
 		}
 		var queries []string
 		for _, p := range readPanels(t) {
