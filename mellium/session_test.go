@@ -39,7 +39,7 @@ import (
 // This file tests a Session and its functions for tokens.
 
 // newSession returns a Session without push, and the client's end of it.
-func newSession(t *testing.T) (*mellium.Session, net.Conn) {
+func newSession(t testing.TB) (*mellium.Session, net.Conn) {
 	near, far := net.Pipe()
 	t.Cleanup(func() { far.Close() })
 	go fmt.Fprint(far, `<stream:stream xmlns="jabber:client" xmlns:stream="`+stream.NS+`">`)

@@ -1,0 +1,64 @@
+package mellium_test
+
+import (
+	"encoding/xml"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"mellium.im/xmpp/stream"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/mellium"
+)
+
+// attributes returns n different attributes.
+func attributes(n int) string {
+	var text strings.Builder
+	for i := range n {
+		fmt.Fprintf(&text, ` a%d=""`, i)
+	}
+	return text.String()
+}
+
+func TestReadRefusesWhatEndsTheRecipientsStream(t *testing.T) {
+	for _, child := range []string{
+		`<a b="" b=""/>`,
+		`<a xmlns:p="x" xmlns:q="x" p:b="" q:b=""/>`,
+		`<a` + attributes(100) + ` a7=""/>`,
+		`<p:1 xmlns:p="x"/>`,
+		`<a xmlns:p="x" p:·=""/>`,
+		`<:a/>`,
+		`<xml:a/>`,
+		`<a xmlns:p="http://www.w3.org/2000/xmlns/" p:b=""/>`,
+	} {
+		_, err := mellium.Read(tokens(`<message>`+child+`</message>`).TokenReader(), nil)
+		assert.ErrorIs(t, err, stream.NotWellFormed, "%.60s", child)
+	}
+}
+
+// The last two children are what package xml writes for decoded tokens.
+func TestReadPassesOnHarmlessAttributes(t *testing.T) {
+	for _, child := range []string{
+		`<ä id="1" lang="" xml:lang="en" xmlns:id="y" id:id=""/>`,
+		`<a` + attributes(20) + `/>`,
+		`<a xmlns="x" xmlns="x"/>`,
+		`<a xmlns:_xmlns="xmlns" _xmlns:p="x" xmlns:p="x" p:b=""/>`,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			text := `<message>` + child + `</message>`
+			e, err := mellium.Read(xml.NewDecoder(strings.NewReader(text)), nil)
+			require.NoError(t, err, child)
+			s, far := newSession(t)
+			require.NoError(t, s.Send(e.TokenReader()))
+			go s.Sender().Conn().Close()
+			output, _ := io.ReadAll(far)
+			_, err = push.ParseStanza("", output) // unlike package xml, it is strict
+			assert.NoError(t, err, "%s", output)
+		})
+	}
+}
