@@ -42,8 +42,11 @@ const (
 type build struct {
 	sm, archive bool
 	// If local is set, the test has neither ClientConfig.Route nor Expire.
-	local   bool
-	mistake string
+	local bool
+	// If onlyTexts is set, the server drops all stanzas without a text.
+	onlyTexts  bool
+	ownDevices bool // see the type of that name
+	mistake    string
 }
 
 // server is a server without TLS that chooses the resources itself.
@@ -69,6 +72,11 @@ type client struct {
 // send sends an element. The server's lock must be held.
 func (s *server) send(c *client, e pushhost.Tokens) {
 	name := e[0].(xml.StartElement).Name
+	if name.Local == "message" && s.mistake == "new IDs" {
+		start := e[0].(xml.StartElement).Copy()
+		start.Attr[slices.IndexFunc(start.Attr, isID)].Value = rand.Text()
+		e = append(pushhost.Tokens{start}, e[1:]...)
+	}
 	if name.Local == "message" && s.mistake == "Stream.Send" {
 		c.Stream.Send(context.Background(), xmlstream.Map(xml.CopyToken)(e.TokenReader()))
 	} else {
@@ -81,6 +89,8 @@ func (s *server) send(c *client, e pushhost.Tokens) {
 		}
 	}
 }
+
+func isID(a xml.Attr) bool { return a.Name.Local == "id" }
 
 func (c *client) acknowledge(start xml.StartElement) {
 	h, _ := strconv.Atoi(attr(start, "h"))
@@ -220,8 +230,11 @@ func (s *server) route(e pushhost.Tokens) {
 	defer s.mu.Unlock()
 	st, _ := stanza.NewPresence(e[0].(xml.StartElement))
 	isMessage, id := st.XMLName.Local == "message", ""
-	if parsed, _ := push.ReadStanza("", e.TokenReader()); s.archive && parsed.Body != "" &&
-		st.Type == "chat" {
+	parsed, _ := push.ReadStanza("", e.TokenReader())
+	if s.onlyTexts && parsed.Body == "" {
+		return
+	}
+	if s.archive && parsed.Body != "" && st.Type == "chat" {
 		id = rand.Text()
 		if s.mistake == "one archive ID" {
 			id = "1"
@@ -244,7 +257,9 @@ func (s *server) route(e pushhost.Tokens) {
 	}
 	if isMessage {
 		e = mellium.AddStanzaID(e, st.To, id)
-		s.push.Message(st.To.String(), id, e)
+		if parsed.Body != "" || s.mistake != "no Message for calls" {
+			s.push.Message(st.To.String(), id, e)
+		}
 	}
 	delivered := false
 	for _, c := range s.clients {
@@ -285,8 +300,22 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		cfg.Route = func(stanza []byte) { s.route(tokens(string(stanza))) }
 		cfg.Expire = func(string) { time.Sleep(resumeTime) }
 	}
+	if b.ownDevices {
+		return ownDevices{pushtest.Clients(t, cfg)}
+	}
 	return pushtest.Clients(t, cfg)
 }
+
+// ownDevices hides from Integration that its devices are those of Clients.
+type ownDevices struct{ pushtest.Server }
+
+type ownDevice struct{ pushtest.Device }
+
+func (s ownDevices) Connect(account, resource string) pushtest.Device {
+	return ownDevice{s.Server.Connect(account, resource)}
+}
+
+func (s ownDevices) Resume(d pushtest.Device) { s.Server.Resume(d.(ownDevice).Device) }
 
 func TestIntegration(t *testing.T) {
 	for i := range 8 {
@@ -304,9 +333,10 @@ func TestIntegration(t *testing.T) {
 type failures struct {
 	testing.TB
 	strings.Builder
+	log strings.Builder
 }
 
-func (f *failures) Log(...any)                        {}
+func (f *failures) Log(args ...any)                   { fmt.Fprintln(&f.log, args...) }
 func (f *failures) Failed() bool                      { return f.Len() > 0 }
 func (f *failures) Errorf(format string, args ...any) { fmt.Fprintf(f, format+"\n", args...) }
 func (f *failures) Fatalf(format string, args ...any) {
@@ -315,7 +345,10 @@ func (f *failures) Fatalf(format string, args ...any) {
 }
 
 // reported returns the failures that pushtest.Integration reports for a server.
-func (b build) reported(t *testing.T) string {
+func (b build) reported(t *testing.T) string { return b.run(t).String() }
+
+// run runs pushtest.Integration for a server.
+func (b build) run(t *testing.T) *failures {
 	f := &failures{TB: t}
 	done := make(chan struct{})
 	go func() {
@@ -323,7 +356,28 @@ func (b build) reported(t *testing.T) string {
 		pushtest.Integration(f, b.start)
 	}()
 	<-done
-	return f.String()
+	return f
+}
+
+func TestIntegrationSkipsForOnlyTexts(t *testing.T) {
+	for b, skipped := range map[build]int{
+		{onlyTexts: true, local: true}:             1, // the call
+		{onlyTexts: true, sm: true, archive: true}: 4, // and the stories of rooms
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := b.run(t)
+			require.Empty(t, f.String())
+			require.Equal(t, skipped, strings.Count(f.log.String(), "passes on only texts"))
+		})
+	}
+}
+
+// Other devices than those of Clients cannot tell whether they get a call.
+func TestIntegrationSuspectsOnlyTexts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := build{onlyTexts: true, sm: true, archive: true, ownDevices: true}
+		require.Contains(t, b.reported(t), "and not only their texts")
+	})
 }
 
 // TestIntegrationGivesNoWrongAdvice tests mistakes whose symptoms look like
@@ -334,6 +388,8 @@ func TestIntegrationGivesNoWrongAdvice(t *testing.T) {
 		{sm: true, archive: true, mistake: "Stream.Send"}:    "Stream.Send",
 		{archive: true, mistake: "one archive ID"}:           "Message-archiveID",
 		{sm: true, archive: true, mistake: "one archive ID"}: "Message-archiveID",
+		{mistake: "no Message for calls"}:                    "a call: no alert",
+		{mistake: "new IDs"}:                                 "with the same attributes from and id",
 		{mistake: "no Open"}:                                 "Host.Open was not called",
 		{sm: true, archive: true, mistake: "no Open"}:        "Host.Open was not called",
 	} {
