@@ -73,6 +73,7 @@ func main() {
 	o.accounts = flag.Args()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal kills the program
 	err := run(ctx, o)
 	stop()
 	if err != nil {
@@ -107,7 +108,7 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	defer clients.Close()
-	if err := connect(s, o); err != nil {
+	if err := connect(ctx, s, o); err != nil {
 		return err
 	}
 	go s.accept(clients)
@@ -147,7 +148,7 @@ func parseAccounts(args []string) (map[string]string, error) {
 }
 
 // connect connects s to other domains, in the way that the flags choose.
-func connect(s *server, o options) error {
+func connect(ctx context.Context, s *server, o options) error {
 	policy := push.Policy{AllowedServices: o.allow}
 	switch {
 	case o.s2s != "" && o.via == "":
@@ -164,13 +165,25 @@ func connect(s *server, o options) error {
 	case o.check != "":
 		return errors.New("-s2s-check needs -s2s, and no -via")
 	case o.via != "" && o.s2s == "":
-		conn, err := net.Dial("tcp", o.via)
-		if err != nil {
-			return err
-		}
-		return s.startComponent(conn, policy, o.secret)
+		return connectVia(ctx, s, o, policy)
 	}
 	return errors.New("give either -s2s or -via")
+}
+
+// connectVia logs in as a component. It gives up when ctx is done.
+func connectVia(ctx context.Context, s *server, o options, policy push.Policy) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", o.via)
+	if err != nil {
+		return err
+	}
+	// mellium must not get ctx, because the stream is still needed after it.
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
+	err = s.startComponent(conn, policy, o.secret)
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("logging in as a component: %w", context.Cause(ctx))
+	}
+	return err
 }
 
 // loadCertificate is like tls.LoadX509KeyPair, but refuses huge files.

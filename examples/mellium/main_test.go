@@ -2,13 +2,18 @@ package main
 
 import (
 	"bytes"
+	"context"
+	"crypto/tls"
 	"encoding/xml"
 	"fmt"
 	"io"
 	"log"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -20,7 +25,10 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -98,6 +106,99 @@ func TestHugeCertificate(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, make([]byte, 1<<20+1), 0o600))
 	o := options{accounts: []string{"juliet:pw"}, domain: "example.com", cert: file, key: file}
 	assert.ErrorContains(t, run(t.Context(), o), "more than 1 MB")
+}
+
+// The other server accepts the connection of -via, and then says nothing.
+func TestSignalEndsLogin(t *testing.T) {
+	other, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer other.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		conn, err := other.Accept()
+		if assert.NoError(t, err) {
+			defer conn.Close()
+			conn.SetDeadline(time.Now().Add(time.Minute))
+			conn.Read(make([]byte, 1))
+			cancel()
+			_, err = io.Copy(io.Discard, conn)
+			assert.NotErrorIs(t, err, os.ErrDeadlineExceeded)
+		}
+	}()
+	s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
+	err = connect(ctx, s, options{via: other.Addr().String(), secret: "secret"})
+	assert.ErrorIs(t, err, context.Canceled)
+}
+
+// startServer returns a server with Juliet's account, and its Publisher.
+func startServer(t *testing.T) (*server, *double.Publisher) {
+	s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
+	s.addAccount("juliet", "secret")
+	publisher := new(double.Publisher)
+	require.NoError(t, s.startPush(publisher, push.Policy{}))
+	t.Cleanup(func() { assert.NoError(t, s.close(context.Background())) })
+	return s, publisher
+}
+
+func TestHangingPhoneRings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, publisher := startServer(t)
+		near, far := net.Pipe()
+		go s.serve(far)
+		phone, err := peer.Connect(near, peer.Login{
+			Domain: pushtest.Host, User: "juliet", Password: "secret", Resource: "phone",
+			TLS: &tls.Config{InsecureSkipVerify: true}, Answers: true,
+		})
+		require.NoError(t, err)
+		require.NoError(t, phone.EnablePush(t.Context(), pushtest.Service, "n", ""))
+		require.NoError(t, phone.Available())
+		romeoWrites := func() {
+			message := pushhost.XML(`<message xmlns="jabber:client" from="romeo@example.net"
+				to="juliet@example.com" type="chat"><body>Hi</body></message>`).TokenReader()
+			token, _ := message.Token()
+			start := token.(xml.StartElement)
+			st, _, err := readStanza(message, &start)
+			require.NoError(t, err)
+			s.deliver(st)
+		}
+
+		synctest.Wait()
+		romeoWrites()
+		time.Sleep(time.Hour)
+		assert.Empty(t, publisher.Published(), "while the phone answers")
+		phone.Abandon()
+		romeoWrites()
+		time.Sleep(2 * time.Minute)
+		assert.Len(t, publisher.Published(), 1)
+	})
+}
+
+// TestSlixmpp runs a client that answers pings, and one that refuses them.
+func TestSlixmpp(t *testing.T) {
+	testenv.Long(t)
+	hasSlixmpp := func(python string) bool {
+		return exec.Command(python, "-c", "import slixmpp").Run() == nil
+	}
+	pythons := []string{"/usr/bin/python3", "python3"}
+	i := slices.IndexFunc(pythons, hasSlixmpp)
+	if i < 0 {
+		testenv.Missing(t, "no slixmpp; install python3-slixmpp")
+	}
+	s, _ := startServer(t)
+	s.pingEvery = 20 * time.Millisecond
+	clients, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer clients.Close()
+	go s.accept(clients)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	port := strconv.Itoa(clients.Addr().(*net.TCPAddr).Port)
+	cmd := exec.CommandContext(ctx, pythons[i], "testdata/replace.py", port)
+	cmd.Stderr = t.Output()
+	output, err := cmd.Output()
+	require.NoError(t, err)
+	assert.Equal(t, strings.Repeat("3 pings, then conflict\n", 10), string(output))
 }
 
 func TestSilentClientIsDisconnected(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"crypto/subtle"
 	"crypto/tls"
 	"encoding/xml"
+	"errors"
 	"log"
 	"net"
 	"sync"
@@ -17,7 +18,9 @@ import (
 	"mellium.im/xmpp/disco"
 	"mellium.im/xmpp/jid"
 	"mellium.im/xmpp/mux"
+	"mellium.im/xmpp/ping"
 	"mellium.im/xmpp/stanza"
+	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
@@ -30,11 +33,15 @@ import (
 // maxOffline limits the offline messages of an account. The oldest are dropped.
 const maxOffline = 100
 
+// pingTimeout is how long a client may take to answer a ping.
+const pingTimeout = 30 * time.Second
+
 type server struct {
 	domain      jid.JID
 	certificate tls.Certificate
 	own         *mux.ServeMux // answers the IQs for the server itself
 	failed      chan error    // receives the first error that stops the server
+	pingEvery   time.Duration // the pause between two pings to a client
 
 	push *pushhost.Host
 	// One of link and via leads to other domains.
@@ -58,6 +65,7 @@ func newServer(domain jid.JID, certificate tls.Certificate) *server {
 		certificate: certificate,
 		own:         mux.New(stanza.NSClient, disco.Handle(), features),
 		failed:      make(chan error, 1),
+		pingEvery:   time.Minute,
 		passwords:   make(map[string]string),
 		sessions:    make(map[*mellium.Session]bool),
 		offline:     make(map[string][]pushhost.Tokens),
@@ -104,23 +112,58 @@ func (s *server) accept(listener net.Listener) {
 // serve serves a client until its connection ends.
 func (s *server) serve(conn net.Conn) error {
 	defer conn.Close()
-	stream, addr, err := s.logIn(conn)
+	session, addr, err := s.logIn(conn)
 	if err != nil {
 		return err
 	}
 
 	// Push: a mellium.Session reports what the client sends and receives. It
-	// also answers the requests to enable and disable push.
-	c := &mellium.Session{Stream: stream, JID: addr}
+	// also answers the requests to enable and disable push. From here on, the
+	// server writes only with c.Send and c.Sender.
+	c := &mellium.Session{Stream: session, JID: addr}
 	c.Push = s.push.Open(pushhost.Client{JID: addr.String()})
 	defer c.Push.Close()
 
 	s.addSession(c)
 	defer s.removeSession(c)
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go s.keepAlive(ctx, c)
 	handle := func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
 		return s.handleClient(c, t, start)
 	}
 	return c.Serve(xmpp.HandlerFunc(handle))
+}
+
+// keepAlive pings a client until ctx is done.
+//
+// Push: a phone stays silent while the server believes in its connection. So
+// the server ends the stream of a client that does not answer.
+func (s *server) keepAlive(ctx context.Context, c *mellium.Session) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(s.pingEvery):
+		}
+		limited, cancel := context.WithTimeout(ctx, pingTimeout)
+		err := ping.Send(limited, c.Sender(), c.JID)
+		cancel()
+		// A client that answers with an error is alive too.
+		if errors.Is(err, context.DeadlineExceeded) {
+			endStream(c.Sender(), stream.ConnectionTimeout)
+			return
+		}
+	}
+}
+
+// endStream ends a stream with an error. The client then has five seconds to
+// end its own stream (RFC 6120 §4.4).
+func endStream(session *xmpp.Session, reason stream.Error) {
+	// If the connection is already lost, these calls fail and do no harm.
+	session.Send(context.Background(), reason.TokenReader())
+	session.Close()
+	session.Conn().SetReadDeadline(time.Now().Add(5 * time.Second))
 }
 
 // logIn negotiates a client's stream, and returns it with the client's JID.
@@ -152,12 +195,12 @@ func (s *server) logIn(conn net.Conn) (*xmpp.Session, jid.JID, error) {
 	// setDeadline in mellium.im/xmpp v0.23.0).
 	conn.SetDeadline(time.Now().Add(time.Minute))
 	defer conn.SetDeadline(time.Time{})
-	stream, err := xmpp.ReceiveClientSession(context.Background(), jid.JID{}, conn,
+	session, err := xmpp.ReceiveClientSession(context.Background(), jid.JID{}, conn,
 		xmpp.StartTLS(&tls.Config{Certificates: []tls.Certificate{s.certificate}}),
 		xmpp.SASLServer(authenticate, sasl.Plain),
 		xmpp.BindCustom(bind),
 	)
-	return stream, addr, err
+	return session, addr, err
 }
 
 // addSession adds a session, and disconnects an older one with the same JID.
@@ -166,7 +209,7 @@ func (s *server) addSession(c *mellium.Session) {
 	defer s.mu.Unlock()
 	for old := range s.sessions {
 		if old.JID.Equal(c.JID) {
-			go old.Stream.Conn().Close() // closing TLS can block
+			go endStream(old.Sender(), stream.Conflict) // it can wait for the client
 		}
 	}
 	s.sessions[c] = false
