@@ -1,26 +1,96 @@
 // Package mellium adds push notifications to a server that is built on
-// mellium.im/xmpp. The folder examples/mellium has such a server, and
-// [Push in your server] has every step that a server must take.
+// mellium.im/xmpp. This comment has the steps for a small server. The folder
+// examples/mellium has a whole one, and [Push in your server] has the steps for
+// stream management, rooms and clusters.
 //
-// A [Session] serves a client's stream. It calls FromClient and ToClient of
-// package pushhost, and sends the answers of FromClient:
+// # Start and stop
+//
+// Create a [pushhost.Host] when the server starts:
+//
+//	host, _, err := pushhost.New(push.Config{
+//		Host:      "example.com",
+//		Publisher: publisher,
+//		Store:     store, // see package store/sql; if nil, a restart forgets all phones
+//		Logger:    slog.Default(),
+//		Strict:    true, // logs your mistakes while you develop
+//	}, push.New)
+//
+// The publisher must reach the apps' push services, which are on other domains.
+// Use a [push.Router] if the server federates, a [Publisher] if it is connected
+// to another server as a component, and otherwise a [pushlink.Link]. Most apps
+// also send an IQ to their push service before they enable push. So route the
+// clients' IQs for other domains, or pass them to [Session.Forward].
+//
+// When the server stops, end the clients' streams. Then call host.Close, while
+// the publisher still works.
+//
+// # Announce push
+//
+// An app enables push only if it finds the feature in the disco#info of its
+// account's bare JID, or for some apps in that of the domain. So add [Features]
+// to the mux that answers both:
+//
+//	features := mellium.Features(push.Offer{Presence: true})
+//	own := mux.New(stanza.NSClient, disco.Handle(), features)
+//
+// # Serve a client
+//
+// Limit the login with conn.SetDeadline, and pass context.Background to
+// mellium. If that context is canceled just after the login, mellium can still
+// interrupt the connection. Keep the address that your function for
+// xmpp.BindCustom returns, because stream.RemoteAddr is only the client's
+// claim. Then let a [Session] serve the stream:
 //
 //	c := &mellium.Session{Stream: stream, JID: addr}
 //	c.Push = host.Open(pushhost.Client{JID: addr.String()})
 //	defer c.Push.Close()
-//	c.Serve(mux.New(stanza.NSClient, disco.Handle(), mellium.Features(offer)))
+//	stream = c.Sender() // all other code must write to this stream
+//	err = c.Serve(handler) // in place of stream.Serve
 //
-// [Read] and [AddStanzaID] return a message as tokens for package pushhost:
+// The Session answers the requests to enable and disable push. If a new session
+// replaces an old one, call host.Open before you end the old stream.
+//
+// # Ping the clients
+//
+// A phone stays silent while the server believes in its connection. So ping
+// each client regularly, and end the stream of one that does not answer:
+//
+//	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+//	defer cancel()
+//	if err := ping.Send(ctx, stream, addr); errors.Is(err, context.DeadlineExceeded) {
+//		stream.Conn().Close()
+//	}
+//
+// # Route messages
+//
+// Pass on whole messages, because a call or an encrypted message can lack a
+// text. [Read] returns a message as tokens. Report it for its sender and for
+// its recipient, if these are your users. A message that no client gets must be
+// stored, so that the phone finds it:
 //
 //	message, err := mellium.Read(t, start)
-//	message = mellium.AddStanzaID(message, account, archiveID)
-//	host.Message(account.String(), archiveID, message)
-//	c.Send(message.TokenReader())
+//	host.Message(from.String(), "", message) // shows that the sender has read the chat
 //
-// A [Publisher] publishes over a stream to a component or another server.
+//	// With an archive, pass the message's ID there instead of "".
+//	message = mellium.AddStanzaID(message, to, "") // also removes forged IDs
+//	host.Message(to.String(), "", message)
+//	if !deliver(to, message) { // calls stream.Send(ctx, message.TokenReader())
+//		storeOffline(to, message)
+//		host.Offline(to.String(), message)
+//	}
+//
+// Also call host.Offline for each new subscription request, and host.SignOut
+// when an account gets a new password or is deleted.
+//
+// # Test the server
+//
+// [github.com/xmpp-push/push/pushtest.Integration] logs devices in, and checks
+// which of them are notified.
+//
+// # Without pushhost
 //
 // [HandleRequests] and [HandleAffiliations] are for a server that raises the
-// events of package push itself, without pushhost.
+// events of package push itself.
 //
 // [Push in your server]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
 package mellium

@@ -3,19 +3,60 @@ package mellium_test
 import (
 	"context"
 	"encoding/xml"
+	"errors"
 	"fmt"
 	"io"
+	"log"
 	"net"
+	"time"
 
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
 	"mellium.im/xmpp/jid"
+	"mellium.im/xmpp/ping"
 	"mellium.im/xmpp/stanza"
 	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
 )
+
+// The server pings a client that hangs, and ends its stream.
+func ExampleSession_Sender() {
+	session, addr, err := logIn(connectHangingPhone()) // see the example of Session
+	if err != nil {
+		log.Fatal(err)
+	}
+	c := &mellium.Session{Stream: session, JID: addr}
+	session = c.Sender()
+
+	go func() { // a real server does this every minute, and waits for longer
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
+		defer cancel()
+		// A client that answers with an error is alive too.
+		if err := ping.Send(ctx, session, addr); errors.Is(err, context.DeadlineExceeded) {
+			fmt.Println("no answer from", addr)
+			session.Send(context.Background(), stream.ConnectionTimeout.TokenReader())
+			session.Close()
+			session.Conn().Close()
+		}
+	}()
+	if err := c.Serve(nil); err != nil {
+		fmt.Println("the connection has ended")
+	}
+	// Output:
+	// no answer from juliet@example.com/a
+	// the connection has ended
+}
+
+// connectHangingPhone is like connectPhone, but the phone sends nothing after
+// its login.
+func connectHangingPhone() net.Conn {
+	conn, phone := net.Pipe()
+	go io.Copy(io.Discard, phone)
+	go logInAsJuliet(phone)
+	return conn
+}
 
 // A Publisher sends over a session, such as that of a component (XEP-0114), and
 // receives the replies there.

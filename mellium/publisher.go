@@ -26,8 +26,9 @@ var errNoReply = errors.New("mellium: no reply from the push service")
 var errEnded = errors.New("the session has ended")
 
 // Publisher is a push.Publisher that uses one session of mellium.im/xmpp. The
-// session belongs to a component (XEP-0114), or is a stream to another server.
-// A Publisher is safe for simultaneous use.
+// session belongs to a component (XEP-0114), or is a bidirectional stream to
+// another server (XEP-0288). An ordinary stream to a server carries no replies,
+// so use a push.Router with it. A Publisher is safe for simultaneous use.
 //
 // The session's method Serve must be running, because it reads the replies. Do
 // not call Publish from a handler of this session, because that would block

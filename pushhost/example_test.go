@@ -46,6 +46,107 @@ func Example() {
 	// Output: ring phone through push.example.net
 }
 
+// start returns a Host whose Publisher only prints.
+func start(store push.Store) *pushhost.Host {
+	ring := push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
+		fmt.Println("ring", n.Node)
+		return nil
+	})
+	cfg := push.Config{Host: "example.com", Publisher: ring, Store: store}
+	host, _, err := pushhost.New(cfg, push.New)
+	if err != nil {
+		log.Fatal(err)
+	}
+	return host
+}
+
+// stop closes a Host, and so waits for its notifications.
+func stop(host *pushhost.Host) {
+	if err := host.Close(context.Background()); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// logInPhone returns the session of Juliet's phone, which has enabled push.
+func logInPhone(host *pushhost.Host) *pushhost.Session {
+	phone := host.Open(pushhost.Client{JID: "juliet@example.com/phone"})
+	phone.ToClient(phone.FromClient(pushhost.XML(`<iq type="set" id="1">
+		<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone"/></iq>`)))
+	return phone
+}
+
+// chatMessage returns a message to Juliet.
+func chatMessage(id string) pushhost.XML {
+	return pushhost.XML(`<message from="romeo@example.net/orchard" to="juliet@example.com"
+		type="chat" id="` + id + `"><body>Hi</body></message>`)
+}
+
+// With stream management (XEP-0198), a phone rings only for the messages that it
+// has not acknowledged.
+func Example_streamManagement() {
+	host := start(nil)
+	defer stop(host)
+	host.Resending = pushhost.ResendWithToClient
+
+	phone := logInPhone(host)
+	phone.FromClient(pushhost.XML(`<enable xmlns="urn:xmpp:sm:3" resume="true"/>`))
+	phone.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" resume="true" id="s1"/>`))
+
+	// The phone acknowledges a message, and stays quiet.
+	host.Message("juliet@example.com", "", chatMessage("1"))
+	phone.ToClient(chatMessage("1"))
+	phone.ToClient(pushhost.XML(`<r xmlns="urn:xmpp:sm:3"/>`))
+	phone.FromClient(pushhost.XML(`<a xmlns="urn:xmpp:sm:3" h="1"/>`))
+
+	// Its connection is lost, and the server queues the next message. When the
+	// phone is back, the server calls phone.Resumed(1), and sends the queue.
+	phone.Disconnected()
+	host.Message("juliet@example.com", "", chatMessage("2"))
+	phone.ToClient(chatMessage("2"))
+	// Output: ring phone
+}
+
+// Juliet's laptop is in a room, and her phone has logged out. The phone rings
+// when somebody mentions her.
+func Example_room() {
+	host := start(nil)
+	defer stop(host)
+	logInPhone(host).Close()
+
+	// The package learns her nickname from the presence with the status 110.
+	laptop := host.Open(pushhost.Client{JID: "juliet@example.com/laptop"})
+	laptop.ToClient(pushhost.XML(`<presence from="verona@rooms.example.net/Jule"
+		to="juliet@example.com/laptop"><x xmlns="http://jabber.org/protocol/muc#user">
+		<item affiliation="none"/><status code="110"/></x></presence>`))
+
+	for _, text := range []string{"Nice weather", "Jule: are you there?"} {
+		line := pushhost.XML(`<message from="verona@rooms.example.net/Romeo"
+			to="juliet@example.com/laptop" type="groupchat"><body>` + text + `</body></message>`)
+		host.Message("juliet@example.com", "", line)
+		laptop.ToClient(line)
+	}
+	// Output: ring phone
+}
+
+// The session of a sleeping phone continues after a restart of the server.
+func ExampleSession_State() {
+	store := new(push.MemoryStore) // a real server uses package store/sql
+	host := start(store)
+	phone := logInPhone(host)
+	phone.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" resume="true" id="s1"/>`))
+	phone.Disconnected()
+	state := phone.State() // the server stores it with the session's queue
+	stop(host)
+
+	host = start(store)
+	defer stop(host)
+	// The server also sets Acked and Queue, if it has sent stanzas.
+	phone = host.Open(pushhost.Client{JID: "juliet@example.com/phone", State: state})
+	host.Message("juliet@example.com", "", chatMessage("1"))
+	phone.ToClient(chatMessage("1"))
+	// Output: ring phone
+}
+
 // Juliet's phone is stolen, and she changes her password.
 func ExampleHost_SignOut() {
 	ring := push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
