@@ -289,3 +289,27 @@ func BenchmarkCrowd(b *testing.B) {
 		})
 	}
 }
+
+// BenchmarkHolders looks up random device tokens. It also reports the time and
+// the space that the index has taken.
+func BenchmarkHolders(b *testing.B) {
+	benchmarkDatabases(b, func(b *testing.B, d database, n int) {
+		size := bytesOnDisk(b, d)
+		began := time.Now()
+		s := d.open(b, &sqlstore.Options{IndexTokens: true})
+		took := time.Since(began)
+		size = bytesOnDisk(b, d) - size
+		b.Run("call=Holders", func(b *testing.B) {
+			latencies(b, 1, func(int) error {
+				node := fmt.Sprintf("node-%08d-abcdef", rand.IntN(n))
+				accounts, err := s.Holders(ctx, push.Key{Service: "push.example.net", Node: node})
+				if err == nil && len(accounts) != 1 {
+					err = fmt.Errorf("%d holders, want 1", len(accounts))
+				}
+				return err
+			})
+			b.ReportMetric(took.Seconds(), "index-s")
+			b.ReportMetric(float64(size>>20), "index-MB")
+		})
+	})
+}

@@ -30,6 +30,9 @@ type Dialect struct {
 	markConverted string
 	// hasTable is a query that counts the tables with the name $1.
 	hasTable string
+	// hasIndex is a query that counts the indexes with the name $1 of the table
+	// with the name $2.
+	hasIndex string
 	// lockAccounts is the first statement of a transaction that changes
 	// registrations.
 	//
@@ -91,6 +94,8 @@ var sqliteDialect = Dialect{
 	parameterMark: "?",
 	beginUpgrade:  "BEGIN IMMEDIATE",
 	hasTable:      "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?1",
+	hasIndex: `SELECT count(*) FROM sqlite_master
+		WHERE type = 'index' AND name = ?1 AND tbl_name = ?2`,
 	// This statement deletes nothing, but locks the database for other writers.
 	lockAccounts:      "DELETE FROM {registrations} WHERE account = ''",
 	equalOrNull:       "IS",
@@ -115,6 +120,9 @@ var postgresDialect = Dialect{
 	// another node has just created.
 	hasTable: `SELECT count(*) FROM pg_catalog.pg_class
 		WHERE relname = $1 AND relkind IN ('r', 'p') AND pg_table_is_visible(oid)`,
+	hasIndex: `SELECT count(*) FROM pg_catalog.pg_index
+		JOIN pg_catalog.pg_class c ON c.oid = indexrelid
+		WHERE relname = $1 AND indrelid = to_regclass($2)`,
 	markConverted: `DO $$ BEGIN IF pg_client_encoding() = 'UTF8' THEN
 		COMMENT ON COLUMN {prefix}registrations.key_id IS 'client_encoding=UTF8'; END IF; END $$`,
 	lockAccounts: `WITH patience AS (SELECT set_config('lock_timeout', '100ms', true),

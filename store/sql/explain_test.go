@@ -139,7 +139,8 @@ func (d database) record(tb testing.TB) (database, *recorder) {
 func TestIndexes(t *testing.T) {
 	backends(t, func(t *testing.T, plain database) {
 		d, r := plain.record(t)
-		s := d.open(t, &sqlstore.Options{CacheSize: -1, Keys: keyring("k1", "k1")})
+		s := d.open(t,
+			&sqlstore.Options{CacheSize: -1, IndexTokens: true, Keys: keyring("k1", "k1")})
 		db := plain.handle(t)
 		rows := 20_000
 		if d.dialect == sqlstore.SQLite { // SQLite does not consider the content of the table
@@ -168,6 +169,7 @@ func TestIndexes(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		mustFindHolders(t, s, one.Key)
 		for _, k := range []push.Key{one.Key, {Service: one.Service}, {}} {
 			mustRemove(t, s, one.Account, k)
 		}

@@ -267,7 +267,7 @@ func TestStore(t *testing.T) {
 		for name, o := range map[string]sqlstore.Options{
 			"cached":    {},
 			"uncached":  {CacheSize: -1, Owner: "a"},
-			"encrypted": {CacheSize: -1, Owner: "b", Keys: keyring("k1", "k1")},
+			"encrypted": {CacheSize: -1, Owner: "b", IndexTokens: true, Keys: keyring("k1", "k1")},
 		} {
 			if name == "uncached" && testing.Short() {
 				continue // the Store with encryption has no cache either

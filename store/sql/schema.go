@@ -18,7 +18,8 @@ var ErrNewerSchema = errors.New(
 	"sqlstore: the database has a newer schema than this release knows")
 
 // ErrOlderSchema is returned by Open with Options.KeepSchema if the tables are
-// missing or were made by an older release.
+// missing, were made by an older release, or lack the index that
+// Options.IndexTokens asks for.
 var ErrOlderSchema = errors.New("sqlstore: the database has no tables of this release")
 
 // migrations holds the upgrades of the tables for each dialect, in the order of
@@ -33,6 +34,11 @@ func (s *Store) setUp(ctx context.Context) error {
 		s.options.KeepSchema)
 	if err != nil {
 		return err
+	}
+	if s.options.IndexTokens {
+		if err := s.indexTokens(ctx); err != nil {
+			return err
+		}
 	}
 	if s.dialect.name == postgresDialect.name {
 		if err := s.checkPostgres(ctx, created); err != nil {
@@ -58,8 +64,8 @@ func (s *Store) explainOpenError(err error) error {
 	}
 	switch sqlState(err) {
 	case "42501", "3F000": // insufficient_privilege, or no schema to create tables in
-		return fmt.Errorf("sqlstore: open: %w; as an administrator, run `pushstore migrate` and %s",
-			err, s.grantStatement("ROLE"))
+		return fmt.Errorf("sqlstore: open: %w; as an administrator, run `%s` and %s",
+			err, s.migrateCommand(), s.grantStatement("ROLE"))
 	}
 	// SQLite cannot read a file in WAL mode before it has made a second file
 	// with an index (SQLITE_IOERR_SHMSIZE).
@@ -68,6 +74,14 @@ func (s *Store) explainOpenError(err error) error {
 			"and SQLite needs 32 kB on it even for reading", err)
 	}
 	return fmt.Errorf("sqlstore: open: %w", err)
+}
+
+// migrateCommand returns the command that prepares the tables for s.
+func (s *Store) migrateCommand() string {
+	if s.options.IndexTokens {
+		return "pushstore migrate -index-tokens"
+	}
+	return "pushstore migrate"
 }
 
 // grantStatement returns the statement that lets a role use the tables.

@@ -316,7 +316,7 @@ func TestLengthsAreChecked(t *testing.T) {
 
 func TestLongestKey(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
-		s := d.open(t, nil)
+		s := d.open(t, &sqlstore.Options{IndexTokens: true})
 		r := registration(account(0), "", 0)
 		// Use text that cannot be compressed, because PostgreSQL compresses
 		// long keys.

@@ -116,10 +116,11 @@ func TestOptions(t *testing.T) {
 		}
 		return useStore(s, (o.CacheSize == 0 || o.CacheSize > 100) && o.CacheFor != 1)
 	}, map[string]configtest.Values{
-		"Prefix":     {Works: []any{"_", "other_"}, Refused: []any{"Push_", "push-", "1_", "push.", "a b", `x"; DROP TABLE x; --`, strings.Repeat("p", 33)}},
-		"KeepSchema": {Works: []any{true}}, // the tables are there
-		"CacheSize":  {},
-		"CacheFor":   {},
+		"Prefix":      {Works: []any{"_", "other_"}, Refused: []any{"Push_", "push-", "1_", "push.", "a b", `x"; DROP TABLE x; --`, strings.Repeat("p", 33)}},
+		"KeepSchema":  {Works: []any{true}}, // the tables are there
+		"IndexTokens": {Works: []any{true}},
+		"CacheSize":   {},
+		"CacheFor":    {},
 		"Keys": {Works: []any{
 			sqlstore.Keyring{Current: "k", Keys: map[string][]byte{"k": key}},
 			sqlstore.Keyring{Keys: map[string][]byte{"k": key}},

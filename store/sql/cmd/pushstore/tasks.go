@@ -38,6 +38,8 @@ type task struct {
 	// creates is set if the task may create the database and upgrade its
 	// tables.
 	creates bool
+	// indexesTokens is set if the task creates the index of device tokens.
+	indexesTokens bool
 	// onlyReads is set if the task does not change the database.
 	onlyReads bool
 	// announces is set if servers have to be notified afterwards.
@@ -66,9 +68,7 @@ func (c *cli) parseTask(command string, args []string) (task, error) {
 	case "reseal":
 		return task{run: c.reseal, step: "encrypting"}, c.refuseArguments(command, args)
 	case "migrate":
-		// Opening the Store creates or upgrades the tables.
-		nothing := func(context.Context, *sqlstore.Store) error { return nil }
-		return task{run: nothing, creates: true}, c.refuseArguments(command, args)
+		return c.migrateTask(args)
 	}
 	return task{}, c.usage("no such command: " + command)
 }
@@ -319,6 +319,17 @@ func (c *cli) importTask(args []string) (task, error) {
 		return c.importFile(ctx, s, files[0], write)
 	}
 	return task{run: run, onlyReads: !write}, nil
+}
+
+func (c *cli) migrateTask(args []string) (task, error) {
+	flags := c.newFlags("migrate")
+	index := flags.Bool("index-tokens", false, "also create the index that package ownapp needs")
+	if err := c.parseFlags(flags, args); err != nil {
+		return task{}, err
+	}
+	// Opening the Store creates or upgrades the tables.
+	nothing := func(context.Context, *sqlstore.Store) error { return nil }
+	return task{run: nothing, creates: true, indexesTokens: *index}, nil
 }
 
 func (c *cli) reseal(ctx context.Context, s *sqlstore.Store) error {

@@ -1,0 +1,103 @@
+package sqlstore
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file finds the accounts that have a device token.
+//
+// The index for that is not a migration, because older releases refuse tables
+// of a higher version, and most servers do not need the index.
+
+// createTokenIndex creates the index of Options.IndexTokens. The index has all
+// columns of the primary key. PostgreSQL may choose it to find a single row,
+// and that must stay fast even if many accounts have the same node.
+const createTokenIndex = "CREATE INDEX IF NOT EXISTS {prefix}registrations_token " +
+	"ON {prefix}registrations (node, service, account)"
+
+const selectHolders = "SELECT account FROM {registrations} " +
+	"WHERE node = $1 AND service = $2 ORDER BY account"
+
+// Holders returns the accounts that have a registration with the key k, even a
+// disabled or unreadable one. It is for Config.Holders of package ownapp, and
+// does not use the cache.
+//
+// Without Options.IndexTokens, Holders returns an error that wraps
+// errors.ErrUnsupported.
+func (s *Store) Holders(ctx context.Context, k push.Key) (accounts []string, err error) {
+	if !s.options.IndexTokens {
+		return nil, fmt.Errorf("sqlstore: Holders needs Options.IndexTokens: %w",
+			errors.ErrUnsupported)
+	}
+	query := s.fillTables(selectHolders)
+	err = s.retry(ctx, func() (err error) {
+		accounts, err = scanAccounts(s.db.QueryContext(ctx, query, k.Node, k.Service))
+		return err
+	})
+	if isCharacterError(err) {
+		return nil, nil // the database cannot contain such a key
+	}
+	if err != nil {
+		return nil, fmt.Errorf("sqlstore: list the holders of a token: %w", err)
+	}
+	return accounts, nil
+}
+
+// scanAccounts is like scan, for a query that returns only accounts.
+func scanAccounts(rows *sql.Rows, err error) ([]string, error) {
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	var accounts []string
+	for rows.Next() {
+		var account string
+		if err := rows.Scan(&account); err != nil {
+			return nil, err
+		}
+		accounts = append(accounts, account)
+	}
+	return accounts, rows.Err()
+}
+
+// indexTokens creates the index for Holders. If the index exists, indexTokens
+// only reads, so the role need not own the table.
+func (s *Store) indexTokens(ctx context.Context) (err error) {
+	var indexes int
+	table := s.options.Prefix + "registrations"
+	row := s.db.QueryRowContext(ctx, s.dialect.hasIndex, table+"_token", table)
+	if err := row.Scan(&indexes); err != nil {
+		return err
+	}
+	if indexes > 0 {
+		return nil
+	}
+	if s.options.KeepSchema {
+		return fmt.Errorf("%w: the index for Options.IndexTokens is missing; run `%s`",
+			ErrOlderSchema, s.migrateCommand())
+	}
+	t, err := s.begin(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { t.close(err) }()
+	if err := s.allowBulk(ctx, t.Tx); err != nil {
+		return err
+	}
+	// In PostgreSQL, IF NOT EXISTS does not see an index that another node is
+	// still building.
+	if lock := s.dialect.lockUpgrade; lock != "" {
+		if _, err := t.ExecContext(ctx, fillPrefix(lock, s.options.Prefix)); err != nil {
+			return err
+		}
+	}
+	if _, err := t.ExecContext(ctx, fillPrefix(createTokenIndex, s.options.Prefix)); err != nil {
+		return err
+	}
+	return t.Commit()
+}
