@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"strings"
 	"sync"
 	"time"
@@ -121,16 +122,28 @@ func (l *Line) draw() {
 		return
 	}
 	text := l.step.describe(l.item)
-	l.width = max(l.width, len(text))
-	fmt.Fprintf(l.terminal, "\r%-*s", l.width, text)
+	l.width = min(max(l.width, len(text)), l.maxWidth())
+	fmt.Fprintf(l.terminal, "\r%-*.*s", l.width, l.width, text)
 }
 
 // erase blanks the Line, and the echo of a Ctrl-C after it. l.mu must be held.
 func (l *Line) erase() {
 	if l.width > 0 {
-		fmt.Fprintf(l.terminal, "\r%s\r", strings.Repeat(" ", l.width+len("^C")))
+		width := min(l.width, l.maxWidth()) + len("^C")
+		fmt.Fprintf(l.terminal, "\r%s\r", strings.Repeat(" ", width))
 		l.width = 0
 	}
+}
+
+// maxWidth returns the number of columns that the Line may use. A longer text
+// would wrap, and "\r" returns only to the beginning of its last row. Some
+// terminals wrap as soon as their last column is filled.
+func (l *Line) maxWidth() int {
+	n := columns(l.terminal)
+	if n == 0 {
+		return math.MaxInt
+	}
+	return max(n-len("^C")-1, 0)
 }
 
 func (s step) describe(item string) string {
