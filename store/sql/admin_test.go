@@ -275,6 +275,39 @@ func TestBulkOutlastsTimeLimits(t *testing.T) {
 	})
 }
 
+// TestBulkOutlastsTransactionTimeout lets each transaction on a whole table
+// wait for a lock, for longer than the database allows a transaction.
+func TestBulkOutlastsTransactionTimeout(t *testing.T) {
+	t.Parallel()
+	admin := newPostgres(t)
+	if _, err := admin.handle(t).Exec("SHOW transaction_timeout"); err != nil {
+		t.Skip("needs PostgreSQL 17: ", err)
+	}
+	admin.open(t, nil)
+	d := admin
+	d.where += "&transaction_timeout=1s"
+	s := d.open(t, nil)
+	backup := newSQLite(t).fast().open(t, nil)
+	block := func() {
+		tx, err := admin.handle(t).Begin()
+		require.NoError(t, err)
+		_, err = tx.Exec("LOCK TABLE " + d.table())
+		require.NoError(t, err)
+		time.AfterFunc(1500*time.Millisecond, func() { _ = tx.Rollback() })
+	}
+
+	block()
+	assert.NoError(t, s.Import(ctx, []push.Registration{registration(account(0), "n1", 0)}))
+	block()
+	_, err := backup.Replace(ctx, s)
+	assert.NoError(t, err, "backup")
+	block()
+	_, err = s.Replace(ctx, backup)
+	assert.NoError(t, err, "restore")
+	block()
+	d.open(t, &sqlstore.Options{IndexTokens: true})
+}
+
 func TestCount(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		s := d.fast().open(t, nil)

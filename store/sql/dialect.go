@@ -25,6 +25,9 @@ type Dialect struct {
 	// lockUpgrade, if set, is a statement that prevents other nodes from
 	// upgrading the tables at the same time.
 	lockUpgrade string
+	// allowVersionUpdate, if set, is a statement that precedes each change of
+	// the tables' version.
+	allowVersionUpdate string
 	// markConverted, if set, is a statement that marks new tables if the server
 	// knows that their texts arrive in UTF-8. Package postgres reads the mark.
 	markConverted string
@@ -104,9 +107,9 @@ var sqliteDialect = Dialect{
 	prepareStatements: true,
 }
 
-// Postgres is the dialect of PostgreSQL 11 or newer. It has been tested with
-// the driver pgx, which the subpackage postgres imports, and with
-// github.com/lib/pq.
+// Postgres is the dialect of PostgreSQL. It has been tested with the driver
+// pgx, which the subpackage postgres imports, and with github.com/lib/pq. The
+// package's README names the versions of PostgreSQL that work.
 var Postgres *Dialect = &postgresDialect
 
 var postgresDialect = Dialect{
@@ -116,6 +119,10 @@ var postgresDialect = Dialect{
 	// created while it waited for lockUpgrade.
 	beginUpgrade: "BEGIN ISOLATION LEVEL READ COMMITTED",
 	lockUpgrade:  "SELECT pg_advisory_xact_lock(hashtextextended('{prefix}migrate', 0))",
+	// The table has no primary key. If it is published for logical replication,
+	// PostgreSQL refuses an UPDATE without a replica identity (see the notes on
+	// CREATE PUBLICATION in its manual).
+	allowVersionUpdate: "ALTER TABLE {prefix}schema REPLICA IDENTITY FULL",
 	// Do not use to_regclass. Within a transaction it does not see a table that
 	// another node has just created.
 	hasTable: `SELECT count(*) FROM pg_catalog.pg_class
@@ -138,9 +145,12 @@ var postgresDialect = Dialect{
 	notifyFormat: `WITH changed AS (%s) SELECT * FROM changed
 		WHERE pg_notify($%d, $%d || ' ' || account) IS NOT NULL`,
 	blockWriters: "LOCK TABLE {registrations}, {kept} IN SHARE ROW EXCLUSIVE MODE",
-	// The time of a statement grows with the table, so it has no limit, as in
-	// pg_dump. The other limits still release the locks of a lost connection.
+	// The times of a statement and of the transaction grow with the table, so
+	// they have no limit, as in pg_dump. The other limits still release the
+	// locks of a lost connection. transaction_timeout is new in PostgreSQL 17.
 	allowBulk: `SELECT set_config('statement_timeout', '0', true),
+		CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL
+			THEN set_config('transaction_timeout', '0', true) END,
 		set_config('lock_timeout', '10s', true),
 		set_config('idle_in_transaction_session_timeout', '10min', true)`,
 	rowsPerInsert:   page,

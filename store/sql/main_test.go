@@ -141,7 +141,8 @@ func (d database) asNewRole(t *testing.T) database {
 func (d database) inEncoding(t *testing.T, encoding string) database {
 	t.Helper()
 	db := d.handle(t)
-	d.exec(t, "CREATE DATABASE "+d.name()+" ENCODING "+encoding+" LOCALE 'C' TEMPLATE template0")
+	d.exec(t, "CREATE DATABASE "+d.name()+" ENCODING "+encoding+
+		" LC_COLLATE 'C' LC_CTYPE 'C' TEMPLATE template0")
 	t.Cleanup(func() { _, _ = db.Exec("DROP DATABASE " + d.name() + " WITH (FORCE)") })
 	u := hostOf(t, d.where)
 	u.Path = d.name()

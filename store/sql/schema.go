@@ -57,14 +57,25 @@ func (s *Store) setUp(ctx context.Context) error {
 }
 
 // explainOpenError returns the error of Open, with the remedy if one is known.
-func (s *Store) explainOpenError(err error) error {
+func (s *Store) explainOpenError(ctx context.Context, err error) error {
 	if isWrongDialect(err) {
 		return fmt.Errorf("sqlstore: the database does not fit the Dialect %s "+
 			"that was passed to Open: %w", s.dialect.name, err)
 	}
-	switch sqlState(err) {
-	case "42501", "3F000": // insufficient_privilege, or no schema to create tables in
+	isForbidden := sqlState(err) == "42501" // insufficient_privilege
+	lacksSchema := sqlState(err) == "3F000" // no schema to create tables in
+	if isForbidden || lacksSchema || errors.Is(err, ErrOlderSchema) {
+		if advice := s.explainHiddenTables(ctx); advice != "" {
+			return fmt.Errorf("sqlstore: open: %w; %s", err, advice)
+		}
+	}
+	if isForbidden {
 		return fmt.Errorf("sqlstore: open: %w; as an administrator, run `%s` and %s",
+			err, s.migrateCommand(), s.grantStatement("ROLE"))
+	}
+	if lacksSchema {
+		return fmt.Errorf("sqlstore: open: %w; the schema in search_path must exist, and needs "+
+			"`GRANT USAGE ON SCHEMA name TO ROLE`; as an administrator, also run `%s` and %s",
 			err, s.migrateCommand(), s.grantStatement("ROLE"))
 	}
 	// SQLite cannot read a file in WAL mode before it has made a second file
@@ -74,6 +85,28 @@ func (s *Store) explainOpenError(err error) error {
 			"and SQLite needs 32 kB on it even for reading", err)
 	}
 	return fmt.Errorf("sqlstore: open: %w", err)
+}
+
+// findHiddenTables is the query of explainHiddenTables. $1 is a table's name.
+const findHiddenTables = `SELECT relnamespace::regnamespace::text, quote_ident(current_user)
+	FROM pg_catalog.pg_class WHERE relname = $1::text AND relkind IN ('r', 'p')
+	AND has_table_privilege(oid, 'SELECT') AND to_regclass($1::text) IS NULL ORDER BY 1`
+
+// explainHiddenTables returns advice for a role that has rights to tables, but
+// does not see them. Otherwise it returns "". PostgreSQL silently skips a
+// schema in search_path if the role lacks the right USAGE for it.
+func (s *Store) explainHiddenTables(ctx context.Context) string {
+	if s.dialect.name != postgresDialect.name {
+		return ""
+	}
+	var schema, role string
+	row := s.db.QueryRowContext(ctx, findHiddenTables, s.options.Prefix+"registrations")
+	if err := row.Scan(&schema, &role); err != nil {
+		return ""
+	}
+	return fmt.Sprintf("the role does not see the tables in the schema %[1]s; to use them, put "+
+		"that schema into search_path, and as an administrator run "+
+		"`GRANT USAGE ON SCHEMA %[1]s TO %[2]s`", schema, role)
 }
 
 // migrateCommand returns the command that prepares the tables for s.
@@ -134,7 +167,8 @@ func (s *Store) checkPostgres(ctx context.Context, created bool) error {
 	}
 	if created && otherSchemas != "" {
 		warn("new tables were created, although the schema %s already has tables with the "+
-			"prefix %q; to use those, set search_path", otherSchemas, s.options.Prefix)
+			"prefix %q; to use those, set search_path, and GRANT USAGE on that schema",
+			otherSchemas, s.options.Prefix)
 	}
 	_, err = s.db.ExecContext(ctx, "SELECT $1::text, $2::text", s.options.Owner, s.sealer.current)
 	if isCharacterError(err) {
@@ -230,6 +264,9 @@ func migrate(ctx context.Context, db *sql.DB, d *Dialect, prefix string, files f
 // a transaction.
 func upgrade(ctx context.Context, conn *sql.Conn, d *Dialect, prefix string, files fs.FS,
 	steps []string, version int) error {
+	if version == len(steps) {
+		return nil
+	}
 	run := func(statements string) error {
 		_, err := conn.ExecContext(ctx, fillPrefix(statements, prefix))
 		return err
@@ -254,6 +291,11 @@ func upgrade(ctx context.Context, conn *sql.Conn, d *Dialect, prefix string, fil
 	}
 	if version == 0 && d.markConverted != "" {
 		if err := run(d.markConverted); err != nil {
+			return err
+		}
+	}
+	if d.allowVersionUpdate != "" {
+		if err := run(d.allowVersionUpdate); err != nil {
 			return err
 		}
 	}

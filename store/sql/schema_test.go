@@ -288,7 +288,53 @@ func TestTablesInOtherSchema(t *testing.T) {
 	d.open(t, nil)
 	d.exec(t, "CREATE SCHEMA "+d.name())
 	d.where += "&search_path=" + d.name()
-	assert.Contains(t, logOf(func() { d.open(t, nil) }), "the schema public already has tables")
+	warning := logOf(func() { d.open(t, nil) })
+	assert.Contains(t, warning, "the schema public already has tables")
+	assert.Contains(t, warning, "GRANT USAGE")
+}
+
+// TestOpenWithoutUsage uses a role that has rights to the tables, but not to
+// their schema. Open must name a remedy that works.
+func TestOpenWithoutUsage(t *testing.T) {
+	admin := newPostgres(t).inEncoding(t, "UTF8")
+	role := admin.asNewRole(t)
+	admin.exec(t, "CREATE SCHEMA push", "REVOKE CREATE ON SCHEMA public FROM PUBLIC")
+	d := role
+	d.where += "&search_path=push"
+	_, err := d.tryOpen(d.handle(t), nil)
+	assert.ErrorContains(t, err, "GRANT USAGE ON SCHEMA", "before there are tables")
+
+	admin.where += "&search_path=push"
+	admin.open(t, nil)
+	admin.exec(t, "GRANT ALL ON ALL TABLES IN SCHEMA push TO "+d.name())
+	grant := "GRANT USAGE ON SCHEMA push TO " + d.name()
+	for _, path := range []string{"push", "push,public", "public"} {
+		for _, keep := range []bool{false, true} {
+			d := role
+			d.where += "&search_path=" + path
+			_, err := d.tryOpen(d.handle(t), &sqlstore.Options{KeepSchema: keep})
+			assert.ErrorContains(t, err, "`"+grant+"`", "path %s, KeepSchema %v", path, keep)
+		}
+	}
+	admin.exec(t, grant)
+	mustEnable(t, d.open(t, nil), registration(account(0), "n1", 0), 5)
+}
+
+// TestPublication uses a database that publishes all its tables for logical
+// replication. PostgreSQL then refuses to change rows that it cannot identify.
+func TestPublication(t *testing.T) {
+	const publish = "CREATE PUBLICATION everything FOR ALL TABLES"
+	t.Run("new tables", func(t *testing.T) {
+		d := newPostgres(t).inEncoding(t, "UTF8")
+		d.exec(t, publish)
+		assert.NoError(t, useStore(d.open(t, nil), true))
+	})
+	t.Run("upgrade", func(t *testing.T) {
+		d := newPostgres(t).inEncoding(t, "UTF8")
+		d.fill(t, "testdata/tables-1")
+		d.exec(t, publish)
+		d.open(t, nil)
+	})
 }
 
 func TestLengthsAreChecked(t *testing.T) {

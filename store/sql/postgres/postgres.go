@@ -282,11 +282,10 @@ func (c *connector) closeDead() stdlib.OptionOpenDB {
 }
 
 // allowStandby lowers the isolation level of a connection to a standby if it is
-// serializable. A standby refuses every query at that level.
+// serializable. A standby refuses every query at that level. allowStandby tries
+// a query on each server, because only PostgreSQL 14 and later say at the login
+// whether they are a standby (in_hot_standby).
 func allowStandby(ctx context.Context, conn *pgx.Conn) error {
-	if conn.PgConn().ParameterStatus("in_hot_standby") != "on" { // since PostgreSQL 14
-		return nil
-	}
 	_, err := conn.Exec(ctx, "SELECT 1")
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "0A000" {
 		_, err = conn.Exec(ctx, "SET default_transaction_isolation = 'repeatable read'")
