@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// This file ends a command that does not react to Ctrl-C or SIGTERM.
+// This file handles Ctrl-C and SIGTERM, even if a command does not react.
 //
 // Some calls do not return when their context ends: opening a named pipe,
 // writing to a full one, or a transaction that waits for the database. The
@@ -18,8 +18,21 @@ import (
 // interruptGrace is how long an interrupted command has to end by itself.
 const interruptGrace = time.Second
 
-var errAbandoned = errors.New("interrupted; the database is intact, " +
-	"but the command may have done only a part of its work")
+// These are the errors of an interrupted command.
+var (
+	errAbandoned = errors.New("interrupted; the database is intact, " +
+		"but the command may have done only a part of its work")
+	errNothingChanged = errors.New("interrupted; nothing was changed")
+)
+
+// interruptError returns the error for a task that has ended because of an
+// interrupt. Its own error would only name the call that has noticed that.
+func interruptError(t task) error {
+	if t.onlyReads || t.isAtomic {
+		return errNothingChanged
+	}
+	return errAbandoned
+}
 
 // A supervisor runs a command. The zero value is ready to use.
 type supervisor struct {

@@ -77,3 +77,34 @@ func TestInterruptWithinLine(t *testing.T) {
 	_, err := makePlan(entries(file))
 	assert.EqualError(t, err, "context canceled", "the line is not wrong")
 }
+
+// An interruptingWriter interrupts the command at its first output.
+type interruptingWriter func()
+
+func (interrupt interruptingWriter) Write(p []byte) (int, error) {
+	interrupt()
+	return len(p), nil
+}
+
+// TestInterruptSaysWhatHappened calls cli.run, so that a slow machine cannot
+// make the supervisor abandon a command.
+func TestInterruptSaysWhatHappened(t *testing.T) {
+	use(t, "push.db")
+	must(t, "backup", "saved.db")
+	write(t, "push.csv", sample)
+	ctx, interrupt := context.WithCancel(t.Context())
+	c := &cli{stdout: interruptingWriter(interrupt), stderr: io.Discard}
+	err := c.run(ctx, []string{"import", "-write", "push.csv"})
+	assert.EqualError(t, err, "interrupted; nothing was changed")
+	assert.Empty(t, must(t, "list"))
+
+	for args, want := range map[string]string{
+		"list":             "interrupted; nothing was changed",
+		"backup saved.db":  "interrupted; nothing was changed",
+		"purge -disabled":  "only a part of its work",
+		"restore saved.db": "only a part of its work",
+		"reseal":           "only a part of its work",
+	} {
+		assert.ErrorContains(t, c.run(ctx, strings.Fields(args)), want, args)
+	}
+}

@@ -42,6 +42,8 @@ type task struct {
 	indexesTokens bool
 	// onlyReads is set if the task does not change the database.
 	onlyReads bool
+	// isAtomic is set if the task changes nothing when it returns early.
+	isAtomic bool
 	// announces is set if servers have to be notified afterwards.
 	announces bool
 	// corrupt is called for each row that cannot be read. If nil, a warning is
@@ -318,7 +320,7 @@ func (c *cli) importTask(args []string) (task, error) {
 	run := func(ctx context.Context, s *sqlstore.Store) error {
 		return c.importFile(ctx, s, files[0], write)
 	}
-	return task{run: run, onlyReads: !write}, nil
+	return task{run: run, onlyReads: !write, isAtomic: true}, nil
 }
 
 func (c *cli) migrateTask(args []string) (task, error) {
