@@ -1,11 +1,13 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -196,4 +198,45 @@ func TestPurgeWithoutUndoFile(t *testing.T) {
 	out := silently(t, "purge", "-older", "180d")
 	assert.Contains(t, out, "1 registration deleted")
 	assert.Contains(t, out, "without a copy")
+}
+
+// TestPurgeAfterPassingError lets only the first deletion fail, as in an outage
+// that ends at once.
+func TestPurgeAfterPassingError(t *testing.T) {
+	database := pgtest.New(t, false).URL
+	s := use(t, database)
+	addDevice(t, s, juliet, "n1", time.Hour)
+	addDevice(t, s, juliet, "n2", 200*24*time.Hour)
+	db, _, err := open(database, false)
+	require.NoError(t, err)
+	defer db.Close()
+	_, err = db.Exec(`CREATE SEQUENCE tries;
+		CREATE FUNCTION fail_once() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+			IF nextval('tries') = 1 THEN RAISE connection_failure; END IF; RETURN NULL; END $$;
+		CREATE TRIGGER outage AFTER DELETE ON push_registrations EXECUTE FUNCTION fail_once()`)
+	require.NoError(t, err)
+
+	_, err = command(t, "purge", "-older", "180d")
+	assert.ErrorContains(t, err, "connection_failure")
+	assert.Contains(t, must(t, "list"), "n2")
+	assert.FileExists(t, undoFile(t, must(t, "purge", "-older", "180d")))
+}
+
+func TestPassingErrorsAreNoFullDisk(t *testing.T) {
+	place := undoPlace{folders: []string{t.TempDir()}}
+	missing, err := openFile(filepath.Join(t.TempDir(), "missing.db"))
+	require.NoError(t, err)
+	defer missing.Close()
+	for name, err := range map[string]error{
+		"too many open files":        errors.Join(errCreateUndo, syscall.EMFILE),
+		"a file server is away":      errors.Join(errCreateUndo, syscall.EIO),
+		"pgx misses a certificate":   &os.PathError{Err: syscall.ENOENT},
+		"SQLite fails despite space": missing.Ping(),
+	} {
+		require.Error(t, err, name)
+		assert.False(t, place.isUnwritable(err), name)
+	}
+	left, err := os.ReadDir(place.folders[0])
+	require.NoError(t, err)
+	assert.Empty(t, left)
 }

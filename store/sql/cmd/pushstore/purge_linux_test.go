@@ -1,0 +1,41 @@
+package main
+
+import (
+	"fmt"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/store/sql/internal/pgtest"
+)
+
+// TestPurgeOnFullDisk purges and erases without room for an undo file.
+func TestPurgeOnFullDisk(t *testing.T) {
+	database := pgtest.New(t, false).URL
+	s := use(t, database)
+	purge := func(t *testing.T, limit string, env ...string) {
+		addDevice(t, s, juliet, "n1", time.Hour)
+		addDevice(t, s, juliet, "n2", 200*24*time.Hour)
+		m := newMove(t, "")
+		m.env = append(m.env, "PUSH_DATABASE="+database)
+		m.env = append(m.env, env...)
+		out := m.shell(fmt.Sprintf("ulimit -f %s; pushstore purge -older 180d", limit))
+		assert.Contains(t, out, "1 device deleted without a copy")
+		m.shell(fmt.Sprintf("ulimit -f %s; pushstore purge -account %s", limit, juliet))
+		assert.Empty(t, must(t, "list"))
+	}
+	t.Run("quota", func(t *testing.T) { purge(t, "8") })
+	for _, options := range []string{"size=4k", "nr_inodes=3"} {
+		t.Run(options, func(t *testing.T) {
+			disk := t.TempDir()
+			if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, options); err != nil {
+				t.Skip("only root can mount a file system: ", err)
+			}
+			defer func() { require.NoError(t, syscall.Unmount(disk, 0)) }()
+			purge(t, "unlimited", "XDG_CACHE_HOME="+disk, "TMPDIR="+disk)
+		})
+	}
+}
