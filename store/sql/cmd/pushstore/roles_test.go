@@ -3,6 +3,8 @@
 package main
 
 import (
+	"net/url"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -59,4 +61,29 @@ func TestSeparateAdministrator(t *testing.T) {
 	assert.ErrorContains(t, err, hint)
 	m.env = append(m.env, "PGOPTIONS=-c search_path=xmpp")
 	followPage()
+}
+
+// TestRecipe runs the commands for PostgreSQL in docs/operators.md. As with a
+// hosted database, not even the administrator is a superuser.
+func TestRecipe(t *testing.T) {
+	server := pgtest.New(t, false)
+	m := newMove(t, "postgresql-client openssl", "/usr/bin/psql", "/usr/bin/openssl")
+	write(t, filepath.Join(server.Dir, "data", "pg_hba.conf"),
+		"host all postgres,admin all trust\nhost all all all md5\n")
+	server.Stop()
+	server.Start(t)
+	address, err := url.Parse(server.URL)
+	require.NoError(t, err)
+	t.Setenv("PGPORT", address.Port())
+	m.env = append(m.env, "PGHOST=127.0.0.1", "PGPORT="+address.Port(), "PGUSER=admin")
+	m.shell("psql -U postgres -c 'CREATE ROLE admin LOGIN CREATEROLE CREATEDB'")
+
+	out := strings.Fields(m.shell(commandsOf(t, "../../../../docs/operators.md", "CREATE ROLE")))
+	s := use(t, out[len(out)-1])
+	addDevice(t, s, juliet, "n1", 0)
+	silently(t, "migrate", "-index-tokens")
+	silently(t, "backup", "saved.db")
+	silently(t, "purge", "-service", "push.example.net")
+	silently(t, "restore", "saved.db")
+	assert.Contains(t, silently(t, "list"), juliet)
 }
