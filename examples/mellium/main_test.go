@@ -21,6 +21,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"mellium.im/xmlstream"
 	"mellium.im/xmpp/component"
 	"mellium.im/xmpp/jid"
 
@@ -28,7 +29,6 @@ import (
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
-	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -140,37 +140,66 @@ func startServer(t *testing.T) (*server, *double.Publisher) {
 	return s, publisher
 }
 
+// logInPhone returns Juliet's phone, which has enabled push.
+func logInPhone(t *testing.T, s *server) *peer.Client {
+	near, far := net.Pipe()
+	t.Cleanup(func() { near.Close() })
+	go s.serve(far)
+	phone, err := peer.Connect(near, peer.Login{
+		Domain: pushtest.Host, User: "juliet", Password: "secret", Resource: "phone",
+		TLS: &tls.Config{InsecureSkipVerify: true}, Answers: true,
+	})
+	require.NoError(t, err)
+	require.NoError(t, phone.EnablePush(t.Context(), pushtest.Service, "n", ""))
+	require.NoError(t, phone.Available())
+	synctest.Wait()
+	return phone
+}
+
+// romeoWrites passes a message to the handler of the component's stream.
+func romeoWrites(t *testing.T, s *server, payload string) {
+	d := xml.NewDecoder(strings.NewReader(`<message xmlns="jabber:client" type="chat"
+		from="romeo@example.net" to="juliet@example.com">` + payload + `</message>`))
+	token, _ := d.Token()
+	start := token.(xml.StartElement)
+	rest := struct {
+		xml.TokenReader
+		xmlstream.Encoder
+	}{TokenReader: d}
+	require.NoError(t, s.handleRemote(rest, &start))
+}
+
 func TestHangingPhoneRings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, publisher := startServer(t)
-		near, far := net.Pipe()
-		go s.serve(far)
-		phone, err := peer.Connect(near, peer.Login{
-			Domain: pushtest.Host, User: "juliet", Password: "secret", Resource: "phone",
-			TLS: &tls.Config{InsecureSkipVerify: true}, Answers: true,
-		})
-		require.NoError(t, err)
-		require.NoError(t, phone.EnablePush(t.Context(), pushtest.Service, "n", ""))
-		require.NoError(t, phone.Available())
-		romeoWrites := func() {
-			message := pushhost.XML(`<message xmlns="jabber:client" from="romeo@example.net"
-				to="juliet@example.com" type="chat"><body>Hi</body></message>`).TokenReader()
-			token, _ := message.Token()
-			start := token.(xml.StartElement)
-			st, _, err := readStanza(message, &start)
-			require.NoError(t, err)
-			s.deliver(st)
-		}
-
-		synctest.Wait()
-		romeoWrites()
+		phone := logInPhone(t, s)
+		romeoWrites(t, s, `<body>Hi</body>`)
 		time.Sleep(time.Hour)
 		assert.Empty(t, publisher.Published(), "while the phone answers")
 		phone.Abandon()
-		romeoWrites()
+		romeoWrites(t, s, `<body>Hi</body>`)
 		time.Sleep(2 * time.Minute)
 		assert.Len(t, publisher.Published(), 1)
 	})
+}
+
+// The phone has not come to the pings yet, but sends other stanzas.
+func TestSlowPhoneStays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := startServer(t)
+		phone := logInPhone(t, s)
+		phone.Deaf()
+		for range 30 {
+			time.Sleep(20 * time.Second)
+			require.NoError(t, phone.Available())
+		}
+	})
+}
+
+func TestBadStanzaKeepsTheComponent(t *testing.T) {
+	s, _ := startServer(t)
+	romeoWrites(t, s, `<body a="" a=""/>`)
+	romeoWrites(t, s, strings.Repeat("x", push.MaxStanzaBytes))
 }
 
 // TestSlixmpp runs a client that answers pings, and one that refuses them.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/xml"
+	"errors"
 	"fmt"
 	"log"
 	"log/slog"
@@ -14,6 +15,7 @@ import (
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
 	"mellium.im/xmpp/component"
+	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
@@ -110,6 +112,9 @@ func (s *server) sendRemote(c *mellium.Session, e pushhost.Tokens) error {
 // handleRemote handles a stanza from another domain to the component.
 func (s *server) handleRemote(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
 	st, ok, err := readStanza(t, start)
+	if errors.Is(err, stream.NotWellFormed) || errors.Is(err, stream.PolicyViolation) {
+		return nil // one bad stanza must not end the stream that all users share
+	}
 	if ok && st.to.Domain().Equal(s.domain) {
 		s.deliver(st)
 	}

@@ -6,10 +6,10 @@ import (
 	"crypto/subtle"
 	"crypto/tls"
 	"encoding/xml"
-	"errors"
 	"log"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"mellium.im/sasl"
@@ -123,34 +123,39 @@ func (s *server) serve(conn net.Conn) error {
 	c := &mellium.Session{Stream: session, JID: addr}
 	c.Push = s.push.Open(pushhost.Client{JID: addr.String()})
 	defer c.Push.Close()
+	var heard atomic.Bool
+	c.Received = func(pushhost.Tokens) { heard.Store(true) }
 
 	s.addSession(c)
 	defer s.removeSession(c)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go s.keepAlive(ctx, c)
+	go s.keepAlive(ctx, c, &heard)
 	handle := func(t xmlstream.TokenReadEncoder, start *xml.StartElement) error {
 		return s.handleClient(c, t, start)
 	}
 	return c.Serve(xmpp.HandlerFunc(handle))
 }
 
-// keepAlive pings a client until ctx is done.
+// keepAlive pings a client until ctx is done. Each element of the client sets
+// heard.
 //
 // Push: a phone stays silent while the server believes in its connection. So
 // the server ends the stream of a client that does not answer.
-func (s *server) keepAlive(ctx context.Context, c *mellium.Session) {
+func (s *server) keepAlive(ctx context.Context, c *mellium.Session, heard *atomic.Bool) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(s.pingEvery):
 		}
+		// On a slow link, the ping can wait behind other stanzas. So any element
+		// of the client counts as an answer.
+		heard.Store(false)
 		limited, cancel := context.WithTimeout(ctx, pingTimeout)
-		err := ping.Send(limited, c.Sender(), c.JID)
+		ping.Send(limited, c.Sender(), c.JID)
 		cancel()
-		// A client that answers with an error is alive too.
-		if errors.Is(err, context.DeadlineExceeded) {
+		if !heard.Load() && ctx.Err() == nil {
 			endStream(c.Sender(), stream.ConnectionTimeout)
 			return
 		}
