@@ -47,17 +47,26 @@
 //	stream = c.Sender() // all other code must write to this stream
 //	err = c.Serve(handler) // in place of stream.Serve
 //
-// The Session answers the requests to enable and disable push. If a new session
-// replaces an old one, call host.Open before you end the old stream.
+// The Session answers the requests to enable and disable push. Your handler
+// gets the other stanzas, and passes the IQs for the account or the domain to
+// the mux above. If a new session replaces an old one, call host.Open before
+// you end the old stream.
 //
 // # Ping the clients
 //
 // A phone stays silent while the server believes in its connection. So ping
-// each client regularly, and end the stream of one that does not answer:
+// each client about once a minute, and disconnect one that does not answer. Its
+// phone then rings for the messages that it may have missed. On a slow link, a
+// ping can wait behind other stanzas, so spare a client that sends anything:
 //
+//	var heard atomic.Bool
+//	c.Received = func(pushhost.Tokens) { heard.Store(true) } // before c.Serve
+//
+//	heard.Store(false)
 //	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-//	defer cancel()
-//	if err := ping.Send(ctx, stream, addr); errors.Is(err, context.DeadlineExceeded) {
+//	ping.Send(ctx, stream, addr)
+//	cancel()
+//	if !heard.Load() {
 //		stream.Conn().Close()
 //	}
 //
@@ -65,19 +74,27 @@
 //
 // Pass on whole messages, because a call or an encrypted message can lack a
 // text. [Read] returns a message as tokens. Report it for its sender and for
-// its recipient, if these are your users. A message that no client gets must be
-// stored, so that the phone finds it:
+// its recipient, if these are your users:
 //
+//	m, err := stanza.NewMessage(*start)
+//	if m.ID == "" { // mellium would give each copy another ID
+//		id := xml.Attr{Name: xml.Name{Local: "id"}, Value: rand.Text()}
+//		start.Attr = append(start.Attr, id)
+//	}
 //	message, err := mellium.Read(t, start)
-//	host.Message(from.String(), "", message) // shows that the sender has read the chat
+//	host.Message(m.From.Bare().String(), "", message) // the sender has read the chat
 //
 //	// With an archive, pass the message's ID there instead of "".
-//	message = mellium.AddStanzaID(message, to, "") // also removes forged IDs
-//	host.Message(to.String(), "", message)
-//	if !deliver(to, message) { // calls stream.Send(ctx, message.TokenReader())
-//		storeOffline(to, message)
-//		host.Offline(to.String(), message)
+//	account := m.To.Bare().String()
+//	message = mellium.AddStanzaID(message, m.To, "") // also removes forged IDs
+//	host.Message(account, "", message)
+//	if !deliver(m.To, message) { // calls stream.Send(ctx, message.TokenReader())
+//		storeOffline(account, message)
+//		host.Offline(account, message)
 //	}
+//
+// A write succeeds even if the client hangs. So without an archive or stream
+// management, a phone can ring for a message that is lost.
 //
 // Also call host.Offline for each new subscription request, and host.SignOut
 // when an account gets a new password or is deleted.
@@ -85,7 +102,9 @@
 // # Test the server
 //
 // [github.com/xmpp-push/push/pushtest.Integration] logs devices in, and checks
-// which of them are notified.
+// which of them are notified. It needs the domain example.com, and several
+// sessions of one account. Its log (go test -v) names the stories that it has
+// skipped.
 //
 // # Without pushhost
 //

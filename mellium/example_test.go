@@ -3,11 +3,11 @@ package mellium_test
 import (
 	"context"
 	"encoding/xml"
-	"errors"
 	"fmt"
 	"io"
 	"log"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"mellium.im/xmlstream"
@@ -19,6 +19,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // The server pings a client that hangs, and ends its stream.
@@ -28,13 +29,16 @@ func ExampleSession_Sender() {
 		log.Fatal(err)
 	}
 	c := &mellium.Session{Stream: session, JID: addr}
+	var heard atomic.Bool
+	c.Received = func(pushhost.Tokens) { heard.Store(true) }
 	session = c.Sender()
 
 	go func() { // a real server does this every minute, and waits for longer
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
 		defer cancel()
-		// A client that answers with an error is alive too.
-		if err := ping.Send(ctx, session, addr); errors.Is(err, context.DeadlineExceeded) {
+		heard.Store(false)
+		ping.Send(ctx, session, addr)
+		if !heard.Load() { // any element shows that the client is alive
 			fmt.Println("no answer from", addr)
 			session.Send(context.Background(), stream.ConnectionTimeout.TokenReader())
 			session.Close()

@@ -40,7 +40,8 @@ import (
 // not wait for the client, so its context and a write deadline have no effect.
 // It calls Reply, so hold no lock that Reply needs while you write. The limit
 // of [Session.Send] applies. The connection is also closed after an element of
-// more than 16 MiB, or one that is not valid in XMPP.
+// more than 16 MiB, or one that is not valid in XMPP. If the source of a write
+// fails inside an element, close the connection, as with mellium alone.
 //
 // Close and Conn().Close wait up to five seconds until the queue is written. If
 // you close the connection in another way, call Close first. After the stream
@@ -139,7 +140,7 @@ func (c *sender) Write(p []byte) (int, error) {
 func (s *Session) sendText(text []byte) error {
 	if bytes.HasSuffix(text, []byte(streamEnd)) {
 		s.closing.Do(s.closeOutput)
-		return nil
+		return s.closeErr
 	}
 	s.mu.Lock()
 	err := s.err
@@ -151,8 +152,22 @@ func (s *Session) sendText(text []byte) error {
 	if err != nil {
 		return s.fail(err)
 	}
+	if e[0].(xml.StartElement).Name == (xml.Name{Space: stream.NS, Local: "error"}) {
+		s.mu.Lock()
+		s.ending = true // the client may ignore all that follows
+		s.mu.Unlock()
+	}
 	s.reply(e)
 	return nil
+}
+
+// flushSender queues what waits in the encoder of Sender's stream. Its method
+// Encode leaves an xmlstream.WriterTo there. With mellium alone, the next answer
+// of a handler takes that along.
+func (s *Session) flushSender() {
+	if c := s.sender.Load(); c != nil {
+		c.stream.TokenWriter().Close()
+	}
 }
 
 // sendSpace sends the space with which some servers keep a connection alive.

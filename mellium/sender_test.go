@@ -22,6 +22,7 @@ import (
 	"mellium.im/xmpp/disco"
 	"mellium.im/xmpp/jid"
 	"mellium.im/xmpp/ping"
+	"mellium.im/xmpp/roster"
 	"mellium.im/xmpp/stanza"
 	"mellium.im/xmpp/stream"
 	"mellium.im/xmpp/version"
@@ -305,7 +306,8 @@ func TestSenderClosesIfTheClientDoesNotRead(t *testing.T) {
 			s, _ := newSession(t)
 			require.NoError(t, s.Sender().Send(t.Context(), tokens(chat).TokenReader()))
 			began := time.Now()
-			closer(s.Sender()).Close()
+			err := closer(s.Sender()).Close()
+			assert.True(t, err != nil || name == "Conn", "Close hides the loss")
 			assert.Equal(t, 5*time.Second, time.Since(began), name)
 		})
 	}
@@ -327,6 +329,46 @@ func TestSenderCloseAndMessages(t *testing.T) {
 			assert.Equal(t, rings, r.lose())
 		})
 	}
+}
+
+func TestSenderMessageAfterStreamErrorRings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "TCP")
+		require.NoError(t, r.Sender().Send(t.Context(), stream.Conflict.TokenReader()))
+		r.deliver()
+		r.say(`</stream:stream>`)
+		assert.Equal(t, 1, r.lose())
+	})
+}
+
+// A chat state misses the closed stream. The phone can still acknowledge the
+// message before it, or disable push.
+func TestSenderCloseAndLastRequests(t *testing.T) {
+	for _, last := range []string{
+		`<a xmlns="` + nsSM + `" h="1"/>`,
+		`<iq type="set" id="1"><disable xmlns="urn:xmpp:push:0" jid="push.example.net"/></iq>`,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "TCP")
+			require.NoError(t, r.send(`<enabled xmlns="`+nsSM+`"/>`))
+			r.deliver()
+			require.NoError(t, r.Sender().Close())
+			r.Send(tokens(`<message from="romeo@example.net/orchard" type="chat">` +
+				`<gone xmlns="http://jabber.org/protocol/chatstates"/></message>`).TokenReader())
+			r.say(last)
+			assert.Zero(t, r.lose(), last)
+		})
+	}
+}
+
+// mellium does not flush a value such as a roster push.
+func TestSenderIsFlushedByAnAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "TCP")
+		require.NoError(t, r.Sender().Encode(t.Context(), roster.IQ{IQ: stanza.IQ{Type: stanza.SetIQ}}))
+		r.say(`<iq type="get" id="1"/>`)
+		assert.Equal(t, "iq iq", r.read())
+	})
 }
 
 func TestSenderAfterTheEnd(t *testing.T) {

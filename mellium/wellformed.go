@@ -5,6 +5,10 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"mellium.im/xmlstream"
+
+	"github.com/xmpp-push/push/pushhost"
 )
 
 // This file finds the start tags that package xml reads, and then writes in a
@@ -19,7 +23,7 @@ const (
 
 // isWellFormed reports whether an encoder writes start as a well-formed tag.
 func isWellFormed(start xml.StartElement) bool {
-	if start.Name.Space == nsXML || !isValidName(start.Name) {
+	if !isValidName(start.Name) {
 		return false
 	}
 	for _, a := range start.Attr {
@@ -34,7 +38,9 @@ func isWellFormed(start xml.StartElement) bool {
 // its prefix. For example, package xml reads "p:1", and writes it as "1".
 func isValidName(name xml.Name) bool {
 	local := name.Local
-	if name.Space == nsXMLNS || local == "" || strings.Contains(local, ":") {
+	// A server's own tokens can have a prefix in Local, as in "xml:lang".
+	hasBadColon := strings.HasPrefix(local, ":") || strings.HasSuffix(local, ":")
+	if name.Space == nsXMLNS || local == "" || hasBadColon {
 		return false
 	}
 	if local[0] < utf8.RuneSelf {
@@ -42,6 +48,21 @@ func isValidName(name xml.Name) bool {
 	}
 	_, err := xml.NewDecoder(strings.NewReader("<" + local + "/>")).RawToken()
 	return err == nil
+}
+
+// withoutReserved removes the descendants of e that have the prefix "xml". They
+// are well-formed and have no meaning, and package xml writes them wrongly.
+func withoutReserved(e pushhost.Tokens) pushhost.Tokens {
+	isReserved := func(start xml.StartElement) bool { return start.Name.Space == nsXML }
+	found := slices.ContainsFunc(e[1:], func(t xml.Token) bool {
+		start, ok := t.(xml.StartElement)
+		return ok && isReserved(start)
+	})
+	if !found {
+		return e
+	}
+	rest, _ := xmlstream.ReadAll(xmlstream.RemoveElement(isReserved)(e[1:].TokenReader()))
+	return append(e[:1], rest...)
 }
 
 // repeatsAttribute reports whether two attributes have the same name.

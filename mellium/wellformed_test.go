@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"mellium.im/xmlstream"
 	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
@@ -33,7 +34,6 @@ func TestReadRefusesWhatEndsTheRecipientsStream(t *testing.T) {
 		`<p:1 xmlns:p="x"/>`,
 		`<a xmlns:p="x" p:·=""/>`,
 		`<:a/>`,
-		`<xml:a/>`,
 		`<a xmlns:p="http://www.w3.org/2000/xmlns/" p:b=""/>`,
 	} {
 		_, err := mellium.Read(tokens(`<message>`+child+`</message>`).TokenReader(), nil)
@@ -42,10 +42,11 @@ func TestReadRefusesWhatEndsTheRecipientsStream(t *testing.T) {
 }
 
 // The last two children are what package xml writes for decoded tokens.
-func TestReadPassesOnHarmlessAttributes(t *testing.T) {
+func TestReadPassesOnWhatIsHarmless(t *testing.T) {
 	for _, child := range []string{
 		`<ä id="1" lang="" xml:lang="en" xmlns:id="y" id:id=""/>`,
 		`<a` + attributes(20) + `/>`,
+		`<xml:a><b><xml:c/></b></xml:a><d/>`,
 		`<a xmlns="x" xmlns="x"/>`,
 		`<a xmlns:_xmlns="xmlns" _xmlns:p="x" xmlns:p="x" p:b=""/>`,
 	} {
@@ -59,6 +60,14 @@ func TestReadPassesOnHarmlessAttributes(t *testing.T) {
 			output, _ := io.ReadAll(far)
 			_, err = push.ParseStanza("", output) // unlike package xml, it is strict
 			assert.NoError(t, err, "%s", output)
+			assert.NotContains(t, string(output), "XML/1998")
 		})
 	}
+}
+
+func TestReadAcceptsAPrefixInAName(t *testing.T) {
+	start := xml.StartElement{Name: xml.Name{Local: "message"}}
+	start.Attr = []xml.Attr{{Name: xml.Name{Local: "xml:lang"}, Value: "en"}}
+	_, err := mellium.Read(xmlstream.Wrap(nil, start), nil)
+	assert.NoError(t, err)
 }

@@ -114,8 +114,8 @@ const maxSessions = 128
 
 // Open reports that a client has bound a resource (RFC 6120 §7), or that a
 // session continues in this process. An older session with the same JID ends.
-// Its device is then only notified of the messages that the new session does
-// not get either.
+// Its device is then only notified of the unacknowledged messages that the new
+// session does not get within Host.AckTimeout.
 //
 // Open returns nil if the Host is nil or closed.
 func (h *Host) Open(c Client) *Session {

@@ -27,8 +27,8 @@ import (
 	"github.com/xmpp-push/push/pushtest"
 )
 
-// This file contains the server of ExampleClients. It follows the comment of
-// package mellium, and writes only with Session.Sender.
+// This file contains the server of ExampleClients. It writes only with
+// Session.Sender, and drops a client that does not answer a ping.
 
 // exampleTest has the methods of a test that Clients calls.
 type exampleTest struct{ testing.TB }
