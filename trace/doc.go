@@ -63,7 +63,8 @@
 // Lines about a session can contain the session's account ("user"). This is
 // necessary if the trace does not contain the start of the session, or if
 // session IDs are not unique in it. If push-enable and push-disable lines have
-// a user, they need no session.
+// a user, they need no session. The field "client" of a push-enable line sets
+// push.PushEnable.Client.
 //
 // # Replies
 //

@@ -585,7 +585,8 @@ func (r *Reader) sessionEvent(l *line) (push.Event, error) {
 			return nil, fmt.Errorf("options: %w", err)
 		}
 		w := withEndpoint(l.Wishes, l.Endpoint)
-		return push.PushEnable{Session: s, Key: k, Options: fields, Wishes: w}, nil
+		enable := push.PushEnable{Session: s, Key: k, Options: fields, Wishes: w, Client: l.Client}
+		return enable, nil
 	case "push-disable":
 		// A client can disable Push 2.0 without naming the service.
 		if l.Service == "" && strings.HasPrefix(l.Node, push.Push2Node) {

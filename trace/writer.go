@@ -135,6 +135,7 @@ func (w *Writer) addFields(l *written, ev push.Event) {
 		l.InRoom = e.InRoom
 	case push.PushEnable:
 		l.setKey(e.Key)
+		l.Client = e.Client
 		l.Options = encodeOptions(e.Options)
 		l.Wishes = e.Wishes
 		l.Endpoint = endpointOf(e.Wishes)

@@ -70,12 +70,12 @@ var update = flag.Bool(
 // push, and "chat JID {…}" for the information about a chat. With "chat JID
 // fails", the host cannot return it.
 //
-// "operator n1" enables a registration without a session. "remove n1" and
-// "reload n1 n2" change the Store without an event. With "unread", juliet's
-// registrations are not read before load. prune prints whether the account can
-// leave memory. restart closes the Engine, starts another one, and restores the
-// account's sessions. "restart bare" keeps only the registrations. flush and
-// abandon call the methods of the Account.
+// "operator n1 [client=c]" enables a registration without a session. "remove
+// n1" and "reload n1 n2" change the Store without an event. With "unread",
+// juliet's registrations are not read before load. prune prints whether the
+// account can leave memory. restart closes the Engine, starts another one, and
+// restores the account's sessions. "restart bare" keeps only the registrations.
+// flush and abandon call the methods of the Account.
 //
 // Events are numbered from 1. Publishes and drops list the numbers of their
 // events.

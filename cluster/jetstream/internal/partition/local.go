@@ -170,6 +170,8 @@ func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 		if s != nil {
 			list = s.announce(id.Account, false)
 			s.bound = new(ev.Key)
+		} else if id.ID == "" && ev.Client != "" {
+			list = l.announceDevice(id.Account, ev.Client)
 		}
 		return append(list, ev)
 	case push.SessionOpen, push.SessionRestored, push.SessionClose:
@@ -182,6 +184,17 @@ func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 		return nil
 	}
 	return append(list, ev)
+}
+
+// announceDevice announces the connected sessions with a client ID, so that a
+// PushEnable for that device can bind one of them.
+func (l *Local) announceDevice(account, client string) (list []push.Event) {
+	for _, s := range l.sessions[account] {
+		if s.client == client && !s.hibernated {
+			list = append(list, s.announce(account, l.Registered(account))...)
+		}
+	}
+	return list
 }
 
 // Presences announces the connected sessions of an account whose presence
