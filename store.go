@@ -92,6 +92,14 @@ func (c *RegistrationCounts) Add(h Health) {
 // implement the abilities itself, and should not have Unwrap. The Engine asks
 // an inner Cached only whether an account has no registrations. It reads all
 // registrations through the wrapper's List.
+//
+// Package ownapp can use one more method, which the Engine never calls:
+//
+//	Holders(ctx context.Context, k Key) (accounts []string, err error)
+//
+// Holders returns the accounts that have a registration with exactly the key k,
+// even a disabled one, in any order. If the Store is not set up for that, the
+// error wraps [errors.ErrUnsupported].
 type Store interface {
 	// List returns the registrations of an account, including disabled ones, in
 	// any order. For an unknown account, List returns no registrations and no

@@ -184,6 +184,17 @@ func (s *MemoryStore) Count(ctx context.Context) (c RegistrationCounts, err erro
 	return c, err
 }
 
+// Holders returns the accounts that have a registration with the key k. See
+// Store. It reads all registrations.
+func (s *MemoryStore) Holders(ctx context.Context, k Key) (accounts []string, err error) {
+	err = s.forEach(ctx, func(r Registration) {
+		if r.Key == k {
+			accounts = append(accounts, r.Account)
+		}
+	})
+	return accounts, err
+}
+
 // Revive implements Reviver. It reads all registrations.
 func (s *MemoryStore) Revive(_ context.Context, r Revival) (accounts []string, err error) {
 	s.mu.Lock()

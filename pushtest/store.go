@@ -20,6 +20,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -62,6 +63,7 @@ func Store(t *testing.T, newStore func(t *testing.T) push.Store) {
 		{"enable returns the registrations before it", enableReturnsBefore},
 		{"services and nodes are distinguished", keysApart},
 		{"accounts are distinguished", accountsApart},
+		{"the optional method Holders finds the accounts of a key", holdersFound},
 		{"the limit evicts the one enabled longest ago", limitEvictsOldest},
 		{"the limit evicts disabled registrations first", limitEvictsDisabled},
 		{"the limit can evict several, and the new one", limitEvictsSeveral},
@@ -528,6 +530,59 @@ func accountsApart(t *storeTest) {
 	t.want("Romeo", upper)
 	t.want("juliet", juliet)
 	t.wantListed(longer.Account, longer)
+}
+
+// A holderFinder is a Store with the method for package ownapp.
+type holderFinder interface {
+	Holders(ctx context.Context, k push.Key) ([]string, error)
+}
+
+// wantHolders checks the result of Holders. The names must be in order. It
+// skips the test if the Store does not support that method.
+func (t *storeTest) wantHolders(k push.Key, names ...string) {
+	t.Helper()
+	finder, ok := t.Store.(holderFinder)
+	if !ok {
+		t.Skip("the Store has no method Holders")
+	}
+	got, err := finder.Holders(context.Background(), k)
+	if errors.Is(err, errors.ErrUnsupported) {
+		t.Skip(err)
+	}
+	if err != nil {
+		t.Fatalf("Holders of %s: %v", describeKey(k), err)
+	}
+	var want []string
+	for _, name := range names {
+		want = append(want, t.account(name))
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		t.Errorf("Holders of %s: got %q, want %q", describeKey(k), got, want)
+	}
+}
+
+func holdersFound(t *storeTest) {
+	node := fmt.Sprintf("token-%x", t.runID) // the database can be shared
+	k := push.Key{Service: Service, Node: node}
+	t.wantHolders(k)
+
+	juliet := t.registration("juliet", Service, node, 0)
+	romeo := t.registration("romeo", Service, node, 0)
+	for _, r := range []push.Registration{
+		juliet,
+		romeo,
+		t.registration("nurse", "other.example.net", node, 0),
+		t.registration("paris", Service, node+"0", 0),
+		t.registration("tybalt", Service, strings.ToUpper(node), 0),
+	} {
+		t.enable(r, 0)
+	}
+	t.wantHolders(k, "juliet", "romeo")
+
+	t.update(juliet, push.Update{Disabled: baseTime, Cause: "item-not-found"})
+	t.remove(romeo.Account, k)
+	t.wantHolders(k, "juliet")
 }
 
 func limitEvictsOldest(t *storeTest) {

@@ -76,6 +76,9 @@ var faults = map[string]string{
 	"Enable evicts only for the limit":                    "enable replaces a device of Push 2.0",
 	"Update without a change finds no registration":       "success resets the counters and enables again",
 	"Remove takes the node NUL literally":                 "remove takes one, a service or the account",
+	"Holders ignores the service":                         "the optional method Holders finds the accounts of a key",
+	"Holders ignores case":                                "the optional method Holders finds the accounts of a key",
+	"Holders omits disabled registrations":                "the optional method Holders finds the accounts of a key",
 	"Cached is outdated":                                  "enable stores the registration whole",
 	"Update is not atomic":                                "simultaneous updates add up",
 	"Enable is not atomic":                                "simultaneous enables keep the limit and lose none",
@@ -191,6 +194,28 @@ func (s *faulty) List(_ context.Context, account string) ([]push.Registration, e
 
 func (s *faulty) Cached(string) ([]push.Registration, bool) {
 	return nil, s.is("Cached is outdated")
+}
+
+func (s *faulty) Holders(_ context.Context, k push.Key) (accounts []string, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	matches := func(r push.Registration) bool {
+		switch s.fault {
+		case "Holders ignores the service":
+			return r.Node == k.Node
+		case "Holders ignores case":
+			return r.Service == k.Service && strings.EqualFold(r.Node, k.Node)
+		case "Holders omits disabled registrations":
+			return r.Key == k && r.Health.Disabled.IsZero()
+		}
+		return r.Key == k
+	}
+	for account, rs := range s.accounts {
+		if slices.ContainsFunc(rs, matches) {
+			accounts = append(accounts, account)
+		}
+	}
+	return accounts, nil
 }
 
 func cut(s string, size int) string { return s[:min(len(s), size)] }
