@@ -2,8 +2,8 @@
 // and Apple's APNs. It plays a short story against stand-ins for both vendors,
 // and prints their requests. It opens no connection.
 //
-// To use its Publisher, copy all files but main.go, standin.go and the tests.
-// See https://github.com/xmpp-push/push/blob/main/docs/own-app.md.
+// The function run shows how a server uses package ownapp. See
+// https://github.com/xmpp-push/push/blob/main/docs/own-app.md.
 package main
 
 import (
@@ -14,32 +14,32 @@ import (
 	"io"
 	"log"
 	"log/slog"
-	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/ownapp"
 	"github.com/xmpp-push/push/pushhost"
 )
 
+const juliet = "juliet@example.com"
+
 // Juliet has an iPhone, with a second token for calls, and an Android tablet.
-const (
-	juliet      = "juliet@example.com"
-	iPhoneToken = "aa01"
-	iPhoneVoIP  = "bb02"
-	tabletToken = "cc03"
-)
+// Their apps send these bodies.
+var tokens = map[string]string{
+	"iPhone": `{"service": "apns.example.com", "token": "aa01", "voip": "bb02"}`,
+	"tablet": `{"service": "fcm.example.com", "token": "cc03"}`,
+}
 
 // A scene is a message to Juliet.
 type scene struct {
 	title   string
 	message string
-	// respond answers for the vendors from this scene on, unless it is nil.
-	respond func(exchange) (answer, error)
+	// withoutAndroid is set if the Android app is gone in this scene.
+	withoutAndroid bool
 }
 
 var story = []scene{{
@@ -68,11 +68,12 @@ var story = []scene{{
 	title: "Juliet removes the app from her tablet, and Romeo writes.",
 	message: `<message type="chat" id="r4" from="romeo@example.net/orchard">
 		<body>Call me.</body></message>`,
-	respond: withoutAndroid,
+	withoutAndroid: true,
 }, {
 	title: "Romeo writes again.",
 	message: `<message type="chat" id="r5" from="romeo@example.net/orchard">
 		<body>Good night.</body></message>`,
+	withoutAndroid: true,
 }}
 
 func main() {
@@ -90,44 +91,48 @@ func main() {
 func run(w io.Writer, logger *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	vendors := &standIns{respond: acceptAll}
-	p := newPublisher(vendors, logger)
-	host, engine, err := pushhost.New(p.config("example.com"), push.New)
+	vendors := &standIns{}
+	store := push.NewMemoryStore()
+
+	// A real server has the vendors' URLs and real access tokens, and leaves
+	// Client nil.
+	accessToken := func(context.Context) (string, error) { return "made-up-key", nil }
+	own := ownapp.Config{
+		FCM: []ownapp.App{{
+			Service:     "fcm.example.com",
+			URL:         "https://fcm.invalid/v1/projects/chat/messages:send",
+			AccessToken: accessToken,
+		}},
+		APNs: []ownapp.App{{
+			Service:     "apns.example.com",
+			URL:         "https://apns.invalid",
+			BundleID:    "com.example.chat",
+			AccessToken: accessToken,
+		}},
+		Holders: store.Holders,
+		Client:  &http.Client{Transport: vendors},
+	}
+	cfg := push.Config{Host: "example.com", Store: store, Logger: logger}
+	cfg.Policy.CarryStanzas = true
+	cfg.Policy.IncludeBody = true // if Apple and Google may read the texts
+	cfg.Policy.MaxErrors = 100    // four days to notice a wrong environment
+	cfg.Policy.MaxErrorsUnproven = 100
+	host, engine, devices, err := ownapp.Start(own, cfg, push.New)
 	if err != nil {
 		return err
 	}
 	mux := http.NewServeMux()
-	mux.Handle("/push/tokens", &tokenHandler{
-		host: host, table: &memoryTable{}, log: logger, authenticate: authenticate,
-		policy: engine.Policy,
-	})
+	mux.Handle("/push/tokens", devices.Handler(authenticate))
+
 	s := server{host: host, engine: engine, mux: mux, vendors: vendors}
 	err = s.play(ctx, w)
 	return errors.Join(err, host.Close(ctx))
 }
 
-// newPublisher returns a publisher that calls the stand-ins. A real server has
-// the vendors' URLs, real access tokens, and the default transport.
-func newPublisher(vendors *standIns, logger *slog.Logger) *publisher {
-	accessToken := func() (string, error) { return "made-up-key", nil }
-	return &publisher{
-		fcm: fcmConfig{
-			url:         "https://fcm.invalid/v1/projects/chat/messages:send",
-			accessToken: accessToken,
-		},
-		apns: apnsConfig{
-			url:         "https://apns.invalid",
-			bundleID:    "com.example.chat",
-			accessToken: accessToken,
-		},
-		sandbox: apnsConfig{
-			url:         "https://sandbox.invalid",
-			bundleID:    "com.example.chat",
-			accessToken: accessToken,
-		},
-		client: &http.Client{Transport: vendors},
-		log:    logger,
-	}
+// authenticate accepts every request as Juliet's. A real server checks the
+// request's credentials.
+func authenticate(r *http.Request) (account, device string, err error) {
+	return juliet, r.Header.Get("Device"), nil
 }
 
 // A server stands for your XMPP server.
@@ -140,36 +145,22 @@ type server struct {
 
 // play registers Juliet's devices, and plays the scenes.
 func (s *server) play(ctx context.Context, w io.Writer) error {
-	if err := s.sendTokens("iPhone", tokensBody(serviceAPNs, iPhoneToken, iPhoneVoIP)); err != nil {
-		return err
-	}
-	if err := s.sendTokens("tablet", tokensBody(serviceFCM, tabletToken, "")); err != nil {
-		return err
+	for device, body := range tokens {
+		if err := s.sendTokens(device, body); err != nil {
+			return err
+		}
 	}
 	for i, scene := range story {
 		fmt.Fprintf(w, "# %s\n\n", scene.title)
-		if scene.respond != nil {
-			s.vendors.respondWith(scene.respond)
-		}
+		s.vendors.withoutAndroid.Store(scene.withoutAndroid)
 		archiveID := fmt.Sprint("a", i+1)
 		s.host.Message(juliet, archiveID, pushhost.XML(scene.message))
 		if err := s.waitUntilSent(ctx); err != nil {
 			return err
 		}
-		printExchanges(w, s.vendors.take())
+		s.vendors.print(w)
 	}
 	return nil
-}
-
-// authenticate accepts every request as Juliet's. A real server checks the
-// request's credentials, and looks up the XMPP session of the device.
-func authenticate(r *http.Request) (login, bool) {
-	return login{account: juliet, device: r.Header.Get("Device")}, true
-}
-
-// tokensBody returns the body with which an app sends its tokens.
-func tokensBody(service, token, voip string) string {
-	return fmt.Sprintf(`{"service": %q, "token": %q, "voip": %q}`, service, token, voip)
 }
 
 // sendTokens makes the request of the app on one of Juliet's devices.
@@ -200,24 +191,4 @@ func (s *server) waitUntilSent(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// printExchanges writes exchanges to w, by vendor and without access tokens.
-func printExchanges(w io.Writer, exchanges []exchange) {
-	slices.SortStableFunc(exchanges, func(a, b exchange) int {
-		return strings.Compare(a.service, b.service)
-	})
-	for _, e := range exchanges {
-		fmt.Fprintln(w, "POST", e.url)
-		for _, name := range slices.Sorted(maps.Keys(e.header)) {
-			if name != "Authorization" {
-				fmt.Fprintf(w, "%s: %s\n", strings.ToLower(name), e.header.Get(name))
-			}
-		}
-		fmt.Fprintf(w, "%s\n=> %d\n", e.body, e.answer.status)
-		if e.answer.body != "" {
-			fmt.Fprintln(w, e.answer.body)
-		}
-		fmt.Fprintln(w)
-	}
 }

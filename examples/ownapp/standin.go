@@ -1,111 +1,64 @@
 package main
 
 import (
-	"encoding/json"
+	"fmt"
 	"io"
+	"maps"
 	"net/http"
-	"path"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 )
 
 // This file contains the stand-ins for FCM and APNs. A real server needs none.
 
-// An exchange is a request that a stand-in has received, with its answer.
-type exchange struct {
-	service string
-	token   string // the device token
-	url     string
-	header  http.Header
-	body    []byte
-	answer  answer
-}
-
-// An answer is the response of a stand-in.
-type answer struct {
-	status int
-	header http.Header
-	body   string
-}
-
 // standIns is an http.RoundTripper that answers for both vendors. It opens no
 // connection.
 type standIns struct {
-	mu        sync.Mutex // guards the fields below
-	respond   func(exchange) (answer, error)
-	exchanges []exchange
+	withoutAndroid atomic.Bool // if set, FCM says that the app was removed
+
+	mu        sync.Mutex // guards exchanges
+	exchanges []string   // each is a request with its answer
 }
 
-// RoundTrip records and answers a request.
+const unregistered = `{"error":{"status":"NOT_FOUND","details":[{"errorCode":"UNREGISTERED"}]}}`
+
+// RoundTrip answers a request, and records it without its access token.
 func (s *standIns) RoundTrip(r *http.Request) (*http.Response, error) {
-	e, err := readRequest(r)
-	if err != nil {
-		return nil, err
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e.answer, err = s.respond(e)
-	s.exchanges = append(s.exchanges, e)
-	if err != nil {
-		return nil, err
-	}
-	body := io.NopCloser(strings.NewReader(e.answer.body))
-	return &http.Response{StatusCode: e.answer.status, Header: e.answer.header, Body: body}, nil
-}
-
-// readRequest reads a request to either vendor, and closes its body.
-func readRequest(r *http.Request) (exchange, error) {
 	defer r.Body.Close()
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
-		return exchange{}, err
+		return nil, err
 	}
-	e := exchange{url: r.URL.String(), header: r.Header, body: body}
-	if strings.HasPrefix(r.URL.Path, "/3/device/") {
-		e.service = serviceAPNs
-		e.token = path.Base(r.URL.Path)
-		return e, nil
+	status := http.StatusOK
+	answer := ""
+	if r.URL.Host == "fcm.invalid" && s.withoutAndroid.Load() {
+		status = http.StatusNotFound
+		answer = unregistered + "\n"
 	}
-	var fcm struct {
-		Message struct {
-			Token string
-			Data  map[string]string // FCM accepts no other values
+
+	var text strings.Builder
+	fmt.Fprintln(&text, r.Method, r.URL)
+	for _, name := range slices.Sorted(maps.Keys(r.Header)) {
+		if name != "Authorization" {
+			fmt.Fprintf(&text, "%s: %s\n", strings.ToLower(name), r.Header.Get(name))
 		}
 	}
-	if err := json.Unmarshal(body, &fcm); err != nil {
-		return exchange{}, err
+	fmt.Fprintf(&text, "%s\n=> %d\n%s", body, status, answer)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.exchanges = append(s.exchanges, text.String())
+	return &http.Response{StatusCode: status, Body: io.NopCloser(strings.NewReader(answer))}, nil
+}
+
+// print writes the exchanges since its last call to w, ordered by URL.
+func (s *standIns) print(w io.Writer) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	slices.Sort(s.exchanges)
+	for _, text := range s.exchanges {
+		fmt.Fprintln(w, text)
 	}
-	e.service = serviceFCM
-	e.token = fcm.Message.Token
-	return e, nil
-}
-
-// respondWith sets the function that answers further requests.
-func (s *standIns) respondWith(respond func(exchange) (answer, error)) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.respond = respond
-}
-
-// take returns the exchanges since its last call.
-func (s *standIns) take() []exchange {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	exchanges := s.exchanges
 	s.exchanges = nil
-	return exchanges
-}
-
-// acceptAll answers as vendors do that know every token.
-func acceptAll(exchange) (answer, error) {
-	return answer{status: http.StatusOK}, nil
-}
-
-// withoutAndroid answers as the vendors do after the Android app was removed.
-func withoutAndroid(e exchange) (answer, error) {
-	if e.service != serviceFCM {
-		return acceptAll(e)
-	}
-	const body = `{"error":{"status":"NOT_FOUND","details":[{"errorCode":"UNREGISTERED"}]}}`
-	return answer{status: http.StatusNotFound, body: body}, nil
 }

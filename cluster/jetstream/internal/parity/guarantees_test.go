@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/ownapp"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -525,5 +526,52 @@ func TestPrivacy(t *testing.T) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		assert.NotRegexp(w, "balcony|romeo|s3cret", fmt.Sprint(w.records))
+	})
+}
+
+// A server names the device of a token that has come over HTTP. The app is not
+// notified while it is open, whether it has logged in before or after that.
+func TestEnableNamesDevice(t *testing.T) {
+	both(t, func(w *world) {
+		w.start(push.Config{})
+		w.raise(push.SessionOpen{Session: phoneSession, JID: juliet + "/a", Client: "c"},
+			push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone, Client: "c"},
+			message(juliet, "1"))
+		require.Empty(w, w.settle(), "the earlier session")
+		w.raise(push.SessionClose{Session: phoneSession})
+		w.stop()
+
+		w.start(push.Config{})
+		before := len(w.settle())
+		next := push.SessionID{Account: juliet, ID: "next"}
+		w.raise(push.SessionOpen{Session: next, JID: juliet + "/b", Client: "c"},
+			message(juliet, "2"))
+		require.Len(w, w.settle(), before, "a session after a restart")
+	})
+}
+
+// Package ownapp finds a device's earlier token in the Store or at the owner.
+func TestOwnAppReplacesToken(t *testing.T) {
+	const service = "apns.example.com"
+	own := ownapp.Config{SharedTokens: true, APNs: []ownapp.App{{
+		Service: service, URL: "https://apns.invalid", BundleID: "com.example.chat",
+		AccessToken: func(context.Context) (string, error) { return "", errNoAnswer },
+	}}}
+	both(t, func(w *world) {
+		cfg := w.complete(push.Config{Policy: push.Policy{CarryStanzas: true}})
+		host, _, devices, err := ownapp.Start(own, cfg, w.create)
+		require.NoError(w, err)
+		w.Cleanup(func() { _ = host.Close(w.Context()) })
+		host.Open(pushhost.Client{JID: juliet + "/a", ID: "phone"})
+		for _, token := range []string{"aa01", "dd04"} {
+			tokens := ownapp.Tokens{Service: service, Token: token}
+			require.NoError(w, devices.Register(w.Context(), juliet, "phone", tokens))
+			status := w.inspect(juliet)
+			require.Len(w, status.Registrations, 1)
+			require.Len(w, status.Sessions, 1)
+			assert.Equal(w, token, status.Sessions[0].Bound.Node)
+		}
+		require.NoError(w, devices.Unregister(w.Context(), juliet, "phone"))
+		assert.Empty(w, w.inspect(juliet).Registrations)
 	})
 }

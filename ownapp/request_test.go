@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"context"
@@ -64,8 +64,8 @@ func FuzzAnswer(f *testing.F) {
 func TestEachVendorGetsItsAccessToken(t *testing.T) {
 	for device, want := range map[push.Key]string{iPhone: "Bearer apple", tablet: "Bearer google"} {
 		with(t, device, func(t *testing.T, w *world) {
-			w.publisher.apns.accessToken = func() (string, error) { return "apple", nil }
-			w.publisher.fcm.accessToken = func() (string, error) { return "google", nil }
+			w.publisher.apps[serviceAPNs].AccessToken = fixedKey("apple")
+			w.publisher.apps[serviceFCM].AccessToken = fixedKey("google")
 			w.receive(romeo, textHi)
 			assert.Equal(t, want, w.one(time.Second).header.Get("Authorization"))
 		})
@@ -139,7 +139,7 @@ func TestWrongKeyOverWeekend(t *testing.T) {
 func TestNoAccessTokenOverWeekend(t *testing.T) {
 	with(t, tablet, func(t *testing.T, w *world) {
 		monday := time.Now().Add(3 * day)
-		w.publisher.fcm.accessToken = func() (string, error) {
+		w.publisher.apps[serviceFCM].AccessToken = func(context.Context) (string, error) {
 			if time.Now().Before(monday) {
 				return "", errors.New("invalid_grant")
 			}
@@ -179,9 +179,9 @@ func TestBadTokenIsDisabledInTheEnd(t *testing.T) {
 	})
 }
 
-// TestBlamedDeviceIsRevived makes the mistake that the page warns of.
+// TestBlamedDeviceIsRevived makes the mistake that push.Publisher warns of.
 func TestBlamedDeviceIsRevived(t *testing.T) {
-	defaults := func(cfg *push.Config) { cfg.Policy = push.Policy{} }
+	defaults := func(s *setup) { s.cfg.Policy = push.Policy{CarryStanzas: true} }
 	for _, mistake := range []*push.ReplyError{
 		{Type: "auth", Condition: "forbidden"},
 		{Type: "auth", Condition: "not-authorized"},
@@ -301,5 +301,5 @@ func TestRetryMaxShortensWaitAfterOutage(t *testing.T) {
 		for range 3 {
 			assert.NotEmpty(t, w.after(5*time.Minute))
 		}
-	}, func(cfg *push.Config) { cfg.Policy.RetryMax = 5 * time.Minute })
+	}, func(s *setup) { s.cfg.Policy.RetryMax = 5 * time.Minute })
 }

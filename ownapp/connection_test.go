@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"context"
@@ -98,8 +98,8 @@ func overHTTP2(t *testing.T, test func(*testing.T, *world, *network)) {
 			before := *client
 			timeout := transport.IdleConnTimeout
 			w.publisher.client = client
-			w.publisher.apns.url = vendor.URL
-			w.publisher.config("example.com")
+			w.publisher.apps[serviceAPNs].URL = vendor.URL
+			w.publisher.addPings()
 			assert.Equal(t, before, *client, "the program may use its client elsewhere")
 			assert.Equal(t, timeout, transport.IdleConnTimeout, "and its transport too")
 			test(t, w, n)
@@ -141,8 +141,7 @@ func TestIdleTimeout(t *testing.T) {
 			&http.Client{Transport: &http.Transport{IdleConnTimeout: time.Minute}}, time.Minute,
 		},
 	} {
-		p := &publisher{client: c.client}
-		p.config("example.com")
+		p := newPublisher(Config{Client: c.client}, nil)
 		assert.Equal(t, c.want, p.client.Transport.(*http.Transport).IdleConnTimeout, name)
 	}
 }

@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"testing"
@@ -11,7 +11,7 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// This file tests registrations that do not pass through a tokenHandler.
+// This file tests registrations that do not pass through Devices.
 
 func TestOpenAppIsNotifiedUntilItsSessionRegisters(t *testing.T) {
 	with(t, iPhone, func(t *testing.T, w *world) {

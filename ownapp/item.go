@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"cmp"
@@ -13,7 +13,7 @@ import (
 
 // This file turns a notification into the data that the app gets.
 
-// These must equal Policy.ExpireUrgent and Policy.ExpireImportant.
+// These are the defaults of Policy.ExpireUrgent and Policy.ExpireImportant.
 const (
 	ringFor  = time.Minute
 	storeFor = 7 * 24 * time.Hour
@@ -29,32 +29,24 @@ const (
 )
 
 // An item is a message, a call, the end of a call or a wake-up. The app gets
-// its exported fields. Only Kind is always set. FCM accepts only strings as
-// values, and reserves some keys, such as "from".
+// its JSON, whose fields the comment of Message.Item describes. FCM accepts
+// only strings as values, and reserves some keys, such as "from".
 type item struct {
-	// Kind is one of the constants above, or the token of a push.Content.
-	//
-	// An iOS app needs a localized string for each kind that can alert: "text",
-	// "encrypted", "file", "invitation", "subscription", "attention",
-	// "confirmation", "relayed", "correction", "reaction", "headline", "call",
-	// "missed-call" and "unknown". If your server sets Stanza.Class for another
-	// Content, such as "event", add that token.
-	Kind     string `json:"kind"`
+	Kind     string `json:"kind"` // a constant above, or the token of a push.Content
 	Account  string `json:"account,omitempty"`
-	Chat     string `json:"chat,omitempty"`      // the chat that a tap opens
-	ChatType string `json:"chat_type,omitempty"` // "direct", "room" or "private"
+	Chat     string `json:"chat,omitempty"`
+	ChatType string `json:"chat_type,omitempty"`
 	Sender   string `json:"sender,omitempty"`
-	ID       string `json:"id,omitempty"`        // the sender's ID of the message
-	StanzaID string `json:"stanza_id,omitempty"` // the ID in the archive or the room
+	ID       string `json:"id,omitempty"`
+	StanzaID string `json:"stanza_id,omitempty"`
 	Text     string `json:"text,omitempty"`
 	Badge    *int   `json:"badge,string,omitempty"` // if nil, the badge stays
-	// Quiet is set if the alert before it has just made a sound.
-	Quiet bool `json:"quiet,string,omitempty"`
+	Quiet    bool   `json:"quiet,string,omitempty"`
 
 	CallID  string    `json:"call_id,omitempty"`
-	Media   string    `json:"media,omitempty"`  // such as "audio,video"
-	Started time.Time `json:"started,omitzero"` // when the call began
-	Action  string    `json:"action,omitempty"` // the push.CallAction that ended it
+	Media   string    `json:"media,omitempty"`
+	Started time.Time `json:"started,omitzero"`
+	Action  string    `json:"action,omitempty"`
 }
 
 // A part is an item with the stanzas that it stands for.
@@ -161,10 +153,9 @@ func describe(n *push.Notification, c *push.Carried) item {
 		return it
 	}
 	it.Text = st.Body
-	// A server marks a payload of its own only by its class. Such a call has
+	// A server can mark a payload of its own only by its class. Such a call has
 	// neither an ID nor a start, and becomes an ordinary alert when it expires.
-	// It has no end that a vendor could store for an offline phone. So if
-	// nobody answers, the server must report a message of ClassImportant.
+	// It has no end that a vendor could store for an offline phone.
 	if st.Class == push.ClassUrgent {
 		it.Kind = kindCall
 	} else if st.Content == push.ContentNone {

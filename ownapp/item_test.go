@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"encoding/json"
@@ -68,9 +68,9 @@ func TestOldCallBesideNewCallIsMissed(t *testing.T) {
 func TestWithdrawnMessage(t *testing.T) {
 	const retraction = `<retract xmlns="urn:xmpp:message-retract:1" id="m2"/>`
 	var newest atomic.Value
-	observe := func(cfg *push.Config) {
-		cfg.Policy.IncludeSender = true
-		cfg.Observer = &push.Observer{Sent: func(_ time.Time, n *push.Notification) {
+	observe := func(s *setup) {
+		s.cfg.Policy.IncludeSender = true
+		s.cfg.Observer = &push.Observer{Sent: func(_ time.Time, n *push.Notification) {
 			newest.Store(n.Sender + ": " + n.Body)
 		}}
 	}
@@ -298,5 +298,39 @@ func TestMessageAfterOwnCallIsStored(t *testing.T) {
 		assert.Contains(t, string(w.one(30*time.Second).body), `"ttl":"60s"`)
 		w.receiveOwn(romeo, door, push.ClassImportant)
 		assert.Contains(t, string(w.one(time.Second).body), `"ttl":"604800s"`)
+	})
+}
+
+// An ownCall is a message that the server describes as the start or the end of
+// a call, as docs/own-app.md advises.
+type ownCall struct {
+	pushhost.XML
+	action push.CallAction
+}
+
+func (c ownCall) Stanza(account string) push.Stanza {
+	st := pushhost.Read(account, c.XML)
+	st.Details = &push.Details{Call: &push.Call{ID: "door-1", Action: c.action}}
+	st.Content = push.ContentCallEnd
+	if c.action == push.CallPropose {
+		st.Content = push.ContentCall
+	}
+	st.Class = st.Content.Class()
+	return st
+}
+
+func TestOwnCallWithDetails(t *testing.T) {
+	message := pushhost.XML(`<message type="chat" from="` + romeo + `">` + door + `</message>`)
+	with(t, iPhone, func(t *testing.T, w *world) {
+		w.host.Message(juliet, "m1", ownCall{message, push.CallPropose})
+		ring := w.one(20 * time.Second)
+		assert.Equal(t, iPhoneVoIP, ring.token)
+		assert.Equal(t, "door-1", w.itemIn(ring).CallID)
+
+		w.host.Message(juliet, "m2", ownCall{message, push.CallRetract})
+		end := w.one(time.Second)
+		assert.Equal(t, "door-1", w.itemIn(end).CallID)
+		assert.Contains(t, string(end.body), `"loc-key":"missed-call"`)
+		assert.NotEqual(t, "0", end.header.Get("apns-expiration"), "APNs must store it")
 	})
 }

@@ -1,80 +1,65 @@
-package main
+package ownapp
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/hostcall"
 )
 
-// These addresses only say which vendor a token belongs to. They need no DNS.
-const (
-	serviceFCM     = "fcm.example.com"
-	serviceAPNs    = "apns.example.com"
-	serviceSandbox = "apns-sandbox.example.com" // for development builds of the iOS app
+// This file contains the Publisher for both vendors.
 
-	allServices = serviceFCM + "," + serviceAPNs + "," + serviceSandbox
-)
-
-// A publisher sends notifications to FCM and APNs. It implements push.Publisher
-// and push.Vetoer.
+// A publisher sends notifications to FCM and APNs.
 type publisher struct {
-	fcm     fcmConfig
-	apns    apnsConfig
-	sandbox apnsConfig   // can be zero if no development build uses the server
-	client  *http.Client // see addPings
-	log     *slog.Logger
+	apps   map[string]*app // by service
+	client *http.Client    // see addPings
+	edit   func(*Message)  // can be nil
+	log    *slog.Logger
 
 	notBefore sync.Map // has a time.Time for each push.Key that has to wait
 	warned    sync.Map // has the problems that were logged in the last hour
 }
 
-// config returns the settings with which the server of a domain uses p. Its
-// first call also prepares p.client.
-func (p *publisher) config(domain string) push.Config {
+// newPublisher returns the publisher for the apps in own. logger can be nil.
+func newPublisher(own Config, logger *slog.Logger) *publisher {
+	p := &publisher{
+		apps:   make(map[string]*app),
+		client: own.Client,
+		edit:   own.Edit,
+		log:    hostcall.Logger(logger),
+	}
+	for _, a := range own.apps() {
+		p.apps[a.Service] = a
+	}
 	p.addPings()
-	cfg := push.Config{Host: domain, Publisher: p, Veto: p, Logger: p.log}
-	cfg.Policy.AllowedServices = p.services() // those with a URL
-	cfg.Policy.CarryStanzas = true
-	cfg.Policy.IncludeBody = true // if Apple and Google may read the texts
-	cfg.Policy.MaxErrors = 100    // four days to notice a wrong environment
-	cfg.Policy.MaxErrorsUnproven = 100
-	return cfg
+	return p
 }
 
-// services lists the services that have a URL. If none has one yet, it lists
-// all three, because an empty list would allow any address.
+// serves reports whether an app has the given service.
+func (p *publisher) serves(service string) bool { return p.apps[service] != nil }
+
+// services lists the services of the apps.
 func (p *publisher) services() string {
-	var list []string
-	if p.fcm.url != "" {
-		list = append(list, serviceFCM)
-	}
-	if p.apns.url != "" {
-		list = append(list, serviceAPNs)
-	}
-	if p.sandbox.url != "" {
-		list = append(list, serviceSandbox)
-	}
-	return cmp.Or(strings.Join(list, ","), allServices)
+	return strings.Join(slices.Sorted(maps.Keys(p.apps)), ", ")
 }
 
-// idleTimeout is how long an unused connection stays open, unless your own
+// idleTimeout is how long an unused connection stays open, unless the server's
 // transport sets a time. HTTP/1.1 needs a limit, because it has no pings.
 const idleTimeout = 6 * time.Minute
 
 // addPings replaces p.client with a copy that keeps its connections open, and
 // notices a dead one within 25 seconds. Otherwise requests would get lost until
 // the operating system gives up, which takes a quarter of an hour on Linux.
-//
-// If you wrap the transport, for example for tracing, or set p.client after the
-// call of config, give the transport these settings yourself.
 func (p *publisher) addPings() {
 	if p.client == nil {
 		p.client = &http.Client{}
@@ -122,27 +107,56 @@ func (p *publisher) Publish(ctx context.Context, n *push.Notification) error {
 
 // send sends one item of n to the vendor of the device.
 func (p *publisher) send(ctx context.Context, n *push.Notification, it item) error {
-	switch n.Service {
-	case serviceFCM:
-		return p.sendFCM(ctx, n, it)
-	case serviceAPNs, serviceSandbox:
+	a := p.apps[n.Service]
+	if a == nil {
+		err := fmt.Errorf("%w: no App has this service", push.ErrUnsendable)
+		p.warn(n, statusUnsendable, err)
+		return err
+	}
+	if a.isApple {
 		return p.sendAPNs(ctx, n, it)
 	}
-	return fmt.Errorf("%w: %s is not a vendor", push.ErrUnsendable, n.Service)
+	return p.sendFCM(ctx, n, it)
 }
 
-// VetoStanza lets every stanza notify.
-func (p *publisher) VetoStanza(*push.Registration, push.Stanza) string { return "" }
-
-// VetoPublish delays n until the pause of its device has ended.
-func (p *publisher) VetoPublish(_ context.Context, n *push.Notification) string {
-	if n.Class == push.ClassUrgent || n.CallEnd {
-		return "" // a call cannot wait
+// edited returns the body of the request for an item, after Config.Edit.
+func (p *publisher) edited(n *push.Notification, it item, body any) any {
+	if p.edit == nil {
+		return body
 	}
-	if until, ok := p.notBefore.Load(n.Key); ok {
+	m := Message{Notification: n}
+	convert(it, &m.Item)
+	convert(body, &m.Body)
+	p.edit(&m)
+	return m.Body
+}
+
+// convert copies a value through JSON. That cannot fail for an item or a body
+// that this package has made.
+func convert(from, to any) {
+	data, _ := json.Marshal(from)
+	_ = json.Unmarshal(data, to)
+}
+
+// encode returns the JSON of a body, which Config.Edit can have spoiled.
+func (p *publisher) encode(n *push.Notification, body any) ([]byte, error) {
+	data, err := json.Marshal(body)
+	if err != nil {
+		err = fmt.Errorf("%w: the result of Config.Edit: %w", push.ErrUnsendable, err)
+		p.warn(n, statusUnsendable, err)
+		return nil, err
+	}
+	return data, nil
+}
+
+// delay lets n wait until the pause of its device has ended.
+func (p *publisher) delay(n *push.Notification) {
+	if n.Class == push.ClassUrgent || n.CallEnd {
+		return // a call cannot wait
+	}
+	if until, ok := p.notBefore.Load(n.Key); ok && until.(time.Time).After(n.NotBefore) {
 		n.NotBefore = until.(time.Time)
 	}
-	return ""
 }
 
 // pause delays the notifications of a device by wait. It adds up to a tenth, so
@@ -166,6 +180,7 @@ type problem struct {
 const (
 	statusNoAnswer       = 0
 	statusMalformedToken = -1
+	statusUnsendable     = -2
 )
 
 // warn logs a failed request, but each problem only once an hour. The library
@@ -178,6 +193,6 @@ func (p *publisher) warn(n *push.Notification, status int, err error) {
 	}
 	time.AfterFunc(time.Hour, func() { p.warned.Delete(key) })
 	detail := n.ReplyOf(err).Detail // has no device tokens, senders or texts
-	p.log.Warn("a request to a vendor has failed",
+	p.log.Warn("ownapp: a request to a vendor has failed",
 		"service", n.Service, "account", n.Account, "error", detail)
 }

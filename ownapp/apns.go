@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"context"
@@ -22,18 +22,6 @@ import (
 //	[responses]  usernotifications/handling-notification-responses-from-apns
 //	[background] usernotifications/pushing-background-updates-to-your-app
 //	[voip]       pushkit/responding-to-voip-notifications-from-pushkit
-
-// apnsConfig describes the iOS app in one environment of APNs. A token works
-// in only one environment, and a key can be limited to one too.
-type apnsConfig struct {
-	// url is https://api.push.apple.com. For the sandbox, it is
-	// https://api.sandbox.push.apple.com.
-	url      string
-	bundleID string
-	// accessToken returns a cached provider token. Calls can overlap. Apple
-	// wants a new token every 20 to 60 minutes.
-	accessToken func() (string, error)
-}
 
 // An apnsMessage is a request to APNs, without its device token.
 type apnsMessage struct {
@@ -89,10 +77,13 @@ func isHex(token string) bool {
 	return err == nil && token != ""
 }
 
-// voipToken returns the publish option "voip", or "".
+// voipOption is the name of the publish option that stores the VoIP token.
+const voipOption = "voip"
+
+// voipToken returns the VoIP token of the device of n, or "".
 func voipToken(n *push.Notification) string {
 	for _, f := range n.Options {
-		if f.Var == "voip" && len(f.Values) > 0 {
+		if f.Var == voipOption && len(f.Values) > 0 {
 			return f.Values[0]
 		}
 	}
@@ -188,26 +179,19 @@ func collapseID(it item) string {
 func (p *publisher) postAPNs(
 	ctx context.Context, n *push.Notification, token string, it item, m apnsMessage,
 ) error {
-	app := p.apns
-	if n.Service == serviceSandbox {
-		app = p.sandbox
-	}
-	if app.url == "" {
-		err := fmt.Errorf("%w: this environment of APNs is not set up", push.ErrUnsendable)
-		p.warn(n, statusNoAnswer, err)
-		return err
-	}
 	// The token comes from a client, and becomes a part of the URL.
 	if !isHex(token) {
 		p.warn(n, statusMalformedToken, errNotHex)
 		return errNotHex
 	}
-	body, err := json.Marshal(m.payload(fit(it, m.payload)))
+	payload := func(it item) any { return p.edited(n, it, m.payload(it)) }
+	body, err := p.encode(n, payload(fit(it, payload)))
 	if err != nil {
-		return fmt.Errorf("%w: %w", push.ErrUnsendable, err)
+		return err
 	}
+	app := p.apps[n.Service]
 	header := map[string]string{
-		"apns-topic":      app.bundleID,
+		"apns-topic":      app.BundleID,
 		"apns-push-type":  m.pushType,
 		"apns-priority":   strconv.Itoa(m.priority),
 		"apns-expiration": strconv.FormatInt(m.expiration, 10),
@@ -221,10 +205,10 @@ func (p *publisher) postAPNs(
 		header["apns-collapse-id"] = m.collapseID
 	}
 	return p.post(ctx, n, request{
-		url:         app.url + "/3/device/" + token,
+		url:         strings.TrimSuffix(app.URL, "/") + "/3/device/" + token,
 		header:      header,
 		body:        body,
-		accessToken: app.accessToken,
+		accessToken: app.AccessToken,
 		translate:   translate,
 	})
 }
@@ -259,7 +243,7 @@ func voipError(status int, body []byte) error {
 	return apnsError(status, body)
 }
 
-// isWrongTopic reports whether APNs refuses the server's bundleID for all
+// isWrongTopic reports whether APNs refuses the App's BundleID for all
 // devices [responses].
 func isWrongTopic(reason string) bool {
 	return reason == "BadTopic" || reason == "MissingTopic" || reason == "TopicDisallowed"

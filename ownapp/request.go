@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"bytes"
@@ -16,7 +16,26 @@ import (
 	"github.com/xmpp-push/push"
 )
 
-// This file makes the HTTP requests of both vendors.
+// This file makes the HTTP requests of both vendors. The package departs from
+// their advice in these points, whose sources fcm.go and apns.go name:
+//
+//   - Google advises against retries after 401, 403 and 404, and for more than
+//     an hour. Apple wants a wrong key corrected first. The package tries for 7
+//     days, so that alerts survive a weekend.
+//   - Apple advises against a retry after PayloadTooLarge. The package tries
+//     once more, without the texts.
+//   - Apple asks for a wait of 15 minutes after 5xx. The package begins with 10
+//     seconds.
+//   - A call and its end ignore the waits, and can take pending alerts along. A
+//     server that is stopping ignores the waits too.
+//   - A refused message is sent again if the server reports it again, for
+//     example when it stores the message offline. Each try of a call begins
+//     with the VoIP token, even if Apple has refused that token.
+//   - Apple advises against a push for a call's end. The package sends one, but
+//     never to the VoIP token. On FCM, it has high priority, which Google
+//     reserves for messages that the user sees.
+//   - Apple advises at most three silent pushes an hour. The package has no
+//     limit.
 
 // errTooBig lets the library try once more, without the texts.
 var errTooBig = &push.ReplyError{
@@ -63,7 +82,7 @@ type request struct {
 	url         string
 	header      map[string]string
 	body        []byte
-	accessToken func() (string, error)
+	accessToken func(context.Context) (string, error)
 	// translate returns the error for an answer whose status is not 200.
 	translate func(status int, body []byte) error
 }
@@ -101,7 +120,7 @@ func (p *publisher) post(ctx context.Context, n *push.Notification, r request) e
 // do sends r. It returns an error only if there is no answer. The error wraps
 // push.ErrNotReached if r got no access token or no connection.
 func (r request) do(ctx context.Context, client *http.Client) (*http.Response, error) {
-	token, err := r.accessToken()
+	token, err := r.accessToken(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("%w: no access token: %w", push.ErrNotReached, err)
 	}
@@ -135,7 +154,7 @@ func withoutURL(err error) error {
 	return err
 }
 
-// Google asks for the first two waits, and the example uses them for Apple too.
+// Google asks for the first two waits, and the package uses them for Apple too.
 // See "Handling retries" in
 // https://firebase.google.com/docs/cloud-messaging/scale-fcm.
 const (

@@ -1,13 +1,15 @@
-package main
+package ownapp
 
 import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,7 +26,21 @@ const (
 	day     = 24 * time.Hour
 	romeo   = "romeo@example.net/orchard"
 	nurse   = "nurse@example.net/kitchen"
-	warning = `level=WARN msg="a request to a vendor has failed"`
+	warning = `level=WARN msg="ownapp: a request to a vendor has failed"`
+)
+
+const (
+	serviceFCM     = "fcm.example.com"
+	serviceAPNs    = "apns.example.com"
+	serviceSandbox = "apns-sandbox.example.com"
+)
+
+// Juliet has an iPhone, with a second token for calls, and an Android tablet.
+const (
+	juliet      = "juliet@example.com"
+	iPhoneToken = "aa01"
+	iPhoneVoIP  = "bb02"
+	tabletToken = "cc03"
 )
 
 // These are the contents of messages.
@@ -58,41 +74,123 @@ func busy(retryAfter string) answer {
 	return answer{status: 429, header: http.Header{"Retry-After": {retryAfter}}}
 }
 
-// A world is the example's server in virtual time.
+func fixedKey(key string) func(context.Context) (string, error) {
+	return func(context.Context) (string, error) { return key, nil }
+}
+
+// A setup has the arguments of Start.
+type setup struct {
+	own Config
+	cfg push.Config
+}
+
+// newSetup returns valid arguments, with the settings that Start advises.
+func newSetup(vendors http.RoundTripper, store *troubledStore) setup {
+	key := fixedKey("made-up-key")
+	const bundle = "com.example.chat"
+	own := Config{
+		FCM: []App{{
+			Service: serviceFCM, URL: "https://fcm.invalid/v1/projects/chat/messages:send",
+			AccessToken: key,
+		}},
+		APNs: []App{{
+			Service: serviceAPNs, URL: "https://apns.invalid",
+			BundleID: bundle, AccessToken: key,
+		}, {
+			Service: serviceSandbox, URL: "https://sandbox.invalid/",
+			BundleID: bundle, AccessToken: key,
+		}},
+		Holders: store.Holders,
+		Client:  &http.Client{Transport: vendors},
+	}
+	policy := push.Policy{
+		CarryStanzas: true, IncludeBody: true, MaxErrors: 100, MaxErrorsUnproven: 100,
+	}
+	return setup{own, push.Config{Host: "example.com", Store: store, Policy: policy}}
+}
+
+var errDown = errors.New("the database is down")
+
+// unstorable is a device that a troubledStore refuses.
+const unstorable = "电话"
+
+// A troubledStore is a Store whose changes can take time or fail.
+type troubledStore struct {
+	push.MemoryStore
+	delay        atomic.Int64 // of Enable
+	enableFails  atomic.Bool  // after it has made its change
+	removalFails atomic.Bool
+}
+
+func (s *troubledStore) Enable(
+	ctx context.Context, r push.Registration, limit int,
+) ([]push.Registration, error) {
+	if r.Client == unstorable {
+		return nil, fmt.Errorf("%w: not in LATIN1", push.ErrUnstorable)
+	}
+	time.Sleep(time.Duration(s.delay.Load()))
+	before, err := s.MemoryStore.Enable(ctx, r, limit)
+	if s.enableFails.Load() {
+		return nil, errDown
+	}
+	return before, err
+}
+
+func (s *troubledStore) Remove(
+	ctx context.Context, account string, k push.Key,
+) ([]push.Key, error) {
+	if s.removalFails.Load() {
+		return nil, errDown
+	}
+	return s.MemoryStore.Remove(ctx, account, k)
+}
+
+// A world is a server in virtual time.
 type world struct {
-	server
 	t         *testing.T
+	host      *pushhost.Host
+	engine    *push.Engine
+	devices   *Devices
 	publisher *publisher
+	vendors   *standIns
+	store     troubledStore
 	log       double.Log
 	messages  int // the number of messages so far
 }
 
-// with runs a test in a world where Juliet has one device, and the vendors
-// accept everything. The functions in change can modify the Config.
-func with(t *testing.T, device push.Key, test func(*testing.T, *world),
-	change ...func(*push.Config)) {
+// inWorld runs a test in a world without devices, where the vendors accept
+// everything. The functions in change can modify the arguments of Start.
+func inWorld(t *testing.T, test func(*testing.T, *world), change ...func(*setup)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t}
-		w.vendors = &standIns{respond: acceptAll}
-		w.publisher = newPublisher(w.vendors, slog.New(slog.NewTextHandler(&w.log, nil)))
-		cfg := w.publisher.config("example.com")
+		w := &world{t: t, vendors: &standIns{respond: acceptAll}}
+		s := newSetup(w.vendors, &w.store)
+		s.cfg.Logger = slog.New(slog.NewTextHandler(&w.log, nil))
 		for _, f := range change {
-			f(&cfg)
+			f(&s)
 		}
 		var err error
-		w.host, w.engine, err = pushhost.New(cfg, push.New)
+		w.host, w.engine, w.devices, err = Start(s.own, s.cfg, push.New)
 		require.NoError(t, err)
+		w.publisher = w.devices.publisher
 		t.Cleanup(func() {
 			w.answerAll(accepted)
 			time.Sleep(2 * time.Hour) // until the last retries
 			assert.NoError(t, w.host.Close(context.Background()))
 		})
-		w.enable(device.Service, device.Node, iPhoneVoIP)
 		test(t, w)
 	})
 }
 
-// register registers unchecked tokens, as an app can over XMPP.
+// with is like inWorld, but Juliet has one device.
+func with(t *testing.T, device push.Key, test func(*testing.T, *world), change ...func(*setup)) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.enable(device.Service, device.Node, iPhoneVoIP)
+		test(t, w)
+	}, change...)
+}
+
+// register registers unchecked tokens, as an app can over XMPP with
+// Config.SharedTokens.
 func (w *world) register(
 	ctx context.Context, session push.SessionID, service, token, voipToken string,
 ) error {

@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"context"
@@ -35,7 +35,7 @@ func TestAlertWithoutTextNamesItsKind(t *testing.T) {
 		w.receive(romeo, textHi)
 		const want = `"alert":{"loc-key":"text","title":"romeo@example.net"}`
 		assert.Contains(t, string(w.one(time.Second).body), want)
-	}, func(cfg *push.Config) { cfg.Policy.IncludeBody = false })
+	}, func(s *setup) { s.cfg.Policy.IncludeBody = false })
 }
 
 func TestCallAnsweredElsewhereEndsSilently(t *testing.T) {
@@ -94,8 +94,8 @@ func TestVoIPTokenIsTriedAgainAfterOutage(t *testing.T) {
 
 func TestBuildsShareServer(t *testing.T) {
 	with(t, iPhone, func(t *testing.T, w *world) {
-		w.publisher.sandbox.bundleID = "debug"
-		w.publisher.sandbox.accessToken = func() (string, error) { return "other-key", nil }
+		w.publisher.apps[serviceSandbox].BundleID = "debug"
+		w.publisher.apps[serviceSandbox].AccessToken = fixedKey("other-key")
 		w.enable(serviceSandbox, "dd04", "ee05")
 		w.receive(romeo, textHi)
 		w.receive(romeo, callPropose)
@@ -115,11 +115,10 @@ func TestBuildsShareServer(t *testing.T) {
 
 func TestMissingSandboxIsLogged(t *testing.T) {
 	with(t, push.Key{Service: serviceSandbox, Node: "dd04"}, func(t *testing.T, w *world) {
-		w.publisher.sandbox = apnsConfig{}
 		w.receive(romeo, textHi)
 		w.expect(8 * day)
-		assert.Regexp(t, warning+".*not set up", w.log.String())
-	})
+		assert.Regexp(t, warning+".*no App has this service", w.log.String())
+	}, func(s *setup) { s.own.APNs = s.own.APNs[:1] })
 }
 
 func TestClientCannotChooseURL(t *testing.T) {
@@ -148,9 +147,9 @@ type unreadCount struct{ atomic.Int32 }
 
 func (c *unreadCount) Unread(context.Context, string) (int, error) { return int(c.Load()), nil }
 
-func (c *unreadCount) configure(cfg *push.Config) {
-	cfg.Unread = c
-	cfg.Policy.TellRead = true
+func (c *unreadCount) configure(s *setup) {
+	s.cfg.Unread = c
+	s.cfg.Policy.TellRead = true
 }
 
 func TestReadingCorrectsBadge(t *testing.T) {

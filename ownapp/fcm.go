@@ -1,4 +1,4 @@
-package main
+package ownapp
 
 import (
 	"context"
@@ -13,14 +13,6 @@ import (
 // This file contains the rules of Google's Firebase Cloud Messaging (FCM). The
 // names in brackets are pages below
 // https://firebase.google.com/docs/cloud-messaging/.
-
-// fcmConfig describes the Android app.
-type fcmConfig struct {
-	// url is https://fcm.googleapis.com/v1/projects/PROJECT/messages:send.
-	url string
-	// accessToken returns a cached OAuth 2.0 token. Calls can overlap.
-	accessToken func() (string, error)
-}
 
 // An fcmMessage is a data message, for which the app shows the alert itself.
 type fcmMessage struct {
@@ -46,17 +38,25 @@ func (p *publisher) sendFCM(ctx context.Context, n *push.Notification, it item) 
 		// If 100 messages without a key wait for a phone, FCM drops them all.
 		android.CollapseKey = kindWake
 	}
-	// Only the data counts for the limit [error-codes].
-	data := fit(it, func(it item) any { return it })
-	message := fcmMessage{Token: n.Node, Android: android, Data: data}
-	body, err := json.Marshal(map[string]fcmMessage{"message": message})
-	if err != nil {
-		return fmt.Errorf("%w: %w", push.ErrUnsendable, err)
+	payload := func(it item) any {
+		message := fcmMessage{Token: n.Node, Android: android, Data: it}
+		return p.edited(n, it, map[string]fcmMessage{"message": message})
 	}
+	// Only the data counts for the limit [error-codes]. But Config.Edit can add
+	// other parts that count.
+	counted := func(it item) any { return it }
+	if p.edit != nil {
+		counted = payload
+	}
+	body, err := p.encode(n, payload(fit(it, counted)))
+	if err != nil {
+		return err
+	}
+	app := p.apps[n.Service]
 	return p.post(ctx, n, request{
-		url:         p.fcm.url,
+		url:         app.URL,
 		body:        body,
-		accessToken: p.fcm.accessToken,
+		accessToken: app.AccessToken,
 		translate:   fcmError,
 	})
 }

@@ -1,0 +1,293 @@
+package ownapp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/stanzaxml"
+)
+
+// This file registers and unregisters devices.
+
+// ErrInvalid is wrapped by the errors of [Devices] for an unusable account,
+// device or token. The call has removed nothing, and would fail again. The text
+// of the error is meant for the authors of the app.
+var ErrInvalid = errors.New("ownapp: invalid request")
+
+// Devices registers the tokens of a server's own apps. [Start] creates it. It
+// is safe for simultaneous use. Calls for the same account or the same token
+// take effect in the order in which they were made.
+//
+// An account is a user's bare JID, in any spelling. A device is your ID of one
+// installation of the app, with at most 1,024 bytes. The ID must outlast the
+// tokens. The app must keep it out of backups, because two devices of a user
+// would remove each other's tokens if they had the same ID.
+//
+// Pass the same ID as pushhost.Client.ID when the app opens a session.
+// Otherwise the app is notified even while it is open. [push.PushEnable] states
+// a limit for clusters.
+//
+// If several processes share a Store, make the calls for an account in the
+// process that has its sessions. Each process also needs a Listener of package
+// sqlstore, or it can notify a phone's previous account for some minutes. With
+// SQLite, that happens even with a Listener, unless you call Store.Announce
+// after Register.
+type Devices struct {
+	publisher *publisher
+	host      push.EventHandler
+	store     push.Store // can be nil
+	inspect   func(ctx context.Context, account string) (push.AccountStatus, error)
+	holders   func(context.Context, push.Key) ([]string, error) // nil with SharedTokens
+	turns     turns
+}
+
+var errNotStarted = errors.New("ownapp: the Devices were not created by Start")
+
+// isStarted reports whether Start has created d.
+func (d *Devices) isStarted() bool { return d != nil && d.host != nil }
+
+// Register replaces the tokens of an account's device. Unless
+// Config.SharedTokens is set, it also removes t.Token from all other accounts.
+// If t.Token is new, a notification that waits for the old token is dropped.
+//
+// Register continues if ctx ends, so that a lost connection leaves no change
+// half done. It gives up if one of its steps takes 30 seconds. After any error
+// that does not wrap [ErrInvalid], repeat the call. Until then, the device can
+// be without a token, and other accounts can still have t.Token.
+//
+// Host.SignOut misses a call that is still on its way, so a stolen phone could
+// stay registered. Therefore check the request's credentials again after
+// Register, and call Unregister if they have become wrong. [Devices.Handler]
+// does that itself.
+func (d *Devices) Register(ctx context.Context, account, device string, t Tokens) error {
+	if !d.isStarted() {
+		return errNotStarted
+	}
+	trust := func(context.Context) error { return nil }
+	return d.register(ctx, login{account, device}, t, trust)
+}
+
+// Unregister removes the tokens of an account's device. Call it when the user
+// signs out of the app. It is not an error if the device has no tokens.
+// Unregister treats ctx as Register does. After any error that does not wrap
+// [ErrInvalid], repeat the call.
+func (d *Devices) Unregister(ctx context.Context, account, device string) error {
+	if !d.isStarted() {
+		return errNotStarted
+	}
+	user, err := login{account, device}.prepared()
+	if err != nil {
+		return err
+	}
+	turn := d.turns.take(subject{account: user.account})
+	defer d.turns.end(turn)
+	if err := turn.wait(ctx); err != nil {
+		return err
+	}
+	keys, err := d.keysOf(ctx, user)
+	if err != nil {
+		return err
+	}
+	return d.remove(ctx, user.account, keys...)
+}
+
+// A login is a user on one of her devices.
+type login struct{ account, device string }
+
+// maxDeviceBytes is within the room that each push.Store has for a client ID.
+const maxDeviceBytes = 1024
+
+// prepared returns l with the account as the Host spells it.
+func (l login) prepared() (login, error) {
+	l.account = addr.Spelled(addr.Bare(l.account))
+	if !strings.Contains(l.account, "@") || stanzaxml.CheckText(l.account) != nil {
+		return l, fmt.Errorf("%w: the account is not the JID of a user", ErrInvalid)
+	}
+	if l.device == "" || stanzaxml.CheckText(l.device) != nil {
+		return l, fmt.Errorf("%w: the ID of the device is empty, or is not text", ErrInvalid)
+	}
+	if len(l.device) > maxDeviceBytes {
+		const format = "%w: the ID of the device has more than %d bytes"
+		return l, fmt.Errorf(format, ErrInvalid, maxDeviceBytes)
+	}
+	return l, nil
+}
+
+// owns reports whether the device of l has enabled r. The comment of
+// push.Registration.Client describes the suffix.
+func (l login) owns(r push.Registration) bool {
+	return r.Client == l.device || strings.HasPrefix(r.Client, l.device+" shared:")
+}
+
+// A confirmFunc checks the credentials of a request again. It returns
+// errUnknownUser if they are wrong, and another error if it cannot tell.
+type confirmFunc func(context.Context) error
+
+// register implements Register.
+func (d *Devices) register(ctx context.Context, user login, t Tokens, confirm confirmFunc) error {
+	user, err := user.prepared()
+	if err != nil {
+		return err
+	}
+	t, err = d.publisher.checkTokens(t)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	turn := d.turns.take(subject{account: user.account}, subject{token: t.key()})
+	defer d.turns.end(turn)
+	if err := turn.wait(ctx); err != nil {
+		return err
+	}
+
+	// Old tokens go first, or the limit on registrations could remove another
+	// device.
+	keys, err := d.keysOf(ctx, user)
+	if err != nil {
+		return err
+	}
+	wasKnown := slices.Contains(keys, t.key())
+	old := slices.DeleteFunc(keys, func(k push.Key) bool { return k == t.key() })
+	if err := d.remove(ctx, user.account, old...); err != nil {
+		return err
+	}
+	err = d.enable(ctx, user, t, wasKnown, confirm)
+	if errors.Is(err, ErrInvalid) || errors.Is(err, errUnknownUser) {
+		return err
+	}
+	// Other accounts come last. Otherwise two processes could both miss the
+	// account that the other one is about to add. They lose the token even if
+	// the Store has failed, because the phone has a new user in any case.
+	return errors.Join(err, d.removeFromOthers(ctx, user.account, t.key()))
+}
+
+// enable registers t. Host.SignOut may have come just before, so enable removes
+// t again if confirm fails. wasKnown says whether the device has had t.Token.
+func (d *Devices) enable(
+	ctx context.Context, user login, t Tokens, wasKnown bool, confirm confirmFunc,
+) error {
+	decision, err := d.handle(ctx, push.PushEnable{
+		Session: push.SessionID{Account: user.account},
+		Key:     t.key(),
+		Options: t.options(),
+		Client:  user.device,
+	})
+	if errors.Is(err, push.ErrUnstorable) { // the app must not see the Store's text
+		return fmt.Errorf("%w: %w", ErrInvalid, push.ErrUnstorable)
+	}
+	if err == nil && slices.ContainsFunc(decision.Changes, isRenewal) {
+		return nil // SignOut would have removed the earlier registration
+	}
+	// Even an event that has failed can take effect.
+	confirmCtx, cancel := stepContext(ctx)
+	defer cancel()
+	doubt := confirm(confirmCtx)
+	if doubt == nil {
+		return err
+	}
+	if err != nil && wasKnown && !errors.Is(doubt, errUnknownUser) {
+		return err // an outage must not cost a device its working token
+	}
+	if err := d.remove(ctx, user.account, t.key()); err != nil {
+		return err
+	}
+	return doubt
+}
+
+// isRenewal reports whether c shows that a registration has existed before.
+func isRenewal(c push.Change) bool {
+	return c.Reason == push.ReasonReplaced || c.Reason == push.ReasonReenabled
+}
+
+// removeFromOthers removes a token from all accounts but its owner.
+func (d *Devices) removeFromOthers(ctx context.Context, owner string, token push.Key) error {
+	if d.holders == nil {
+		return nil
+	}
+	holdersCtx, cancel := stepContext(ctx)
+	defer cancel()
+	accounts, err := d.holders(holdersCtx, token)
+	if err != nil {
+		return fmt.Errorf("ownapp: Config.Holders: %w", err)
+	}
+	var errs []error
+	for _, account := range accounts {
+		account = addr.Spelled(addr.Bare(account))
+		if account != owner {
+			errs = append(errs, d.remove(ctx, account, token))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// keysOf returns the keys of a device's registrations at the apps.
+func (d *Devices) keysOf(ctx context.Context, user login) ([]push.Key, error) {
+	all, err := d.list(ctx, user.account)
+	if err != nil {
+		return nil, fmt.Errorf("ownapp: cannot read the registrations: %w", err)
+	}
+	var keys []push.Key
+	for _, r := range all {
+		// The removal of an empty node would remove the other devices too.
+		if user.owns(r) && d.publisher.serves(r.Service) && r.Node != "" {
+			keys = append(keys, r.Key)
+		}
+	}
+	return keys, nil
+}
+
+// list returns the registrations of an account. It prefers the Store, because
+// Engine.Inspect hides a failed read, and a removal that is not durable yet.
+func (d *Devices) list(ctx context.Context, account string) ([]push.Registration, error) {
+	ctx, cancel := stepContext(ctx)
+	defer cancel()
+	if d.store != nil {
+		return d.store.List(ctx, account)
+	}
+	status, err := d.inspect(ctx, account)
+	if err != nil {
+		return nil, err
+	}
+	var all []push.Registration
+	for _, r := range status.Registrations {
+		all = append(all, r.Registration)
+	}
+	return all, nil
+}
+
+// remove removes registrations of an account. It continues after an error,
+// because an Engine silences a device even if its Store fails.
+func (d *Devices) remove(ctx context.Context, account string, keys ...push.Key) error {
+	var errs []error
+	for _, k := range keys {
+		_, err := d.handle(ctx, push.PushDisable{Session: push.SessionID{Account: account}, Key: k})
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// handle passes an event to the Host, and waits until the change is durable.
+func (d *Devices) handle(ctx context.Context, ev push.Event) (push.Decision, error) {
+	ctx, cancel := stepContext(ctx)
+	defer cancel()
+	decision, err := d.host.Handle(ctx, ev)
+	if errors.Is(err, push.ErrMisuse) {
+		return decision, nil // the event has taken effect
+	}
+	return decision, err
+}
+
+// stepTimeout limits each step of a change. With one limit for all steps, a
+// long wait would leave no time to finish the change.
+const stepTimeout = 30 * time.Second
+
+// stepContext returns the context for one step of a change. It outlasts ctx.
+func stepContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(hostcall.OrBackground(ctx)), stepTimeout)
+}

@@ -1,0 +1,57 @@
+package ownapp_test
+
+import (
+	"context"
+	"log"
+	"log/slog"
+	"net/http"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/ownapp"
+)
+
+// Your server provides these.
+var (
+	googleToken, appleToken func(context.Context) (string, error)
+	authenticate            func(*http.Request) (account, device string, err error)
+	mux                     *http.ServeMux
+)
+
+// This server has an Android app, and an iOS app with development builds. Its
+// alerts have a sound and a channel of their own.
+func ExampleStart() {
+	store := push.NewMemoryStore() // a real server uses package sqlstore
+	own := ownapp.Config{
+		FCM: []ownapp.App{{
+			Service: "fcm.example.com", AccessToken: googleToken,
+			URL: "https://fcm.googleapis.com/v1/projects/PROJECT/messages:send",
+		}},
+		APNs: []ownapp.App{{
+			Service: "apns.example.com", AccessToken: appleToken,
+			URL: "https://api.push.apple.com", BundleID: "com.example.chat",
+		}, { // for development builds
+			Service: "apns-sandbox.example.com", AccessToken: appleToken,
+			URL: "https://api.sandbox.push.apple.com", BundleID: "com.example.chat",
+		}},
+		Holders: store.Holders,
+	}
+	own.Edit = func(m *ownapp.Message) {
+		if aps, ok := m.Body["aps"].(map[string]any); ok && aps["sound"] != nil {
+			aps["sound"] = "chime.caf"
+		}
+		if message, ok := m.Body["message"].(map[string]any); ok {
+			message["data"].(map[string]any)["channel"] = m.Item["kind"]
+		}
+	}
+	cfg := push.Config{Host: "example.com", Store: store, Logger: slog.Default()}
+	cfg.Policy.CarryStanzas = true
+	cfg.Policy.MaxErrors = 100
+	cfg.Policy.MaxErrorsUnproven = 100
+	host, _, devices, err := ownapp.Start(own, cfg, push.New)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer host.Close(context.Background())
+	mux.Handle("/push/tokens", devices.Handler(authenticate))
+	// The server now reports its sessions and messages to host.
+}

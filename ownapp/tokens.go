@@ -1,0 +1,96 @@
+package ownapp
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file checks the tokens that an app sends.
+
+// Tokens are the tokens of one device. Each has at most 1,024 bytes.
+type Tokens struct {
+	// Service is the Service of the device's [App].
+	Service string `json:"service"`
+	// Token is the device token of FCM or APNs. Apple's tokens must be in hex.
+	//
+	// Token is the node of the registration, so logs and the inspector show it.
+	// A user who knows it can take it from its owner, who then gets no alerts
+	// until her app registers it again.
+	Token string `json:"token"`
+	// VoIP is the token of Apple's PushKit, in hex. If empty, a call is sent as
+	// an ordinary alert. VoIP is ignored for FCM.
+	//
+	// Register does not remove this token from other accounts. So if a phone's
+	// Token changes together with its user, it can still get the calls of the
+	// previous user. The app must end a call for another account at once.
+	VoIP string `json:"voip,omitempty"`
+}
+
+const maxTokenBytes = push.MaxNodeBytes // several times the length of today's tokens
+
+// key returns the key of the registration for t.
+func (t Tokens) key() push.Key { return push.Key{Service: t.Service, Node: t.Token} }
+
+// options returns the publish options of the registration for t.
+func (t Tokens) options() []push.Field {
+	if t.VoIP == "" {
+		return nil
+	}
+	return []push.Field{{Var: voipOption, Values: []string{t.VoIP}}}
+}
+
+// checkTokens returns t as it is stored, or an error for the app's authors.
+func (p *publisher) checkTokens(t Tokens) (Tokens, error) {
+	// PushDisable with an empty token would remove the account's other devices.
+	if t.Token == "" {
+		return t, errors.New(`"token" is empty`)
+	}
+	if len(t.Token) > maxTokenBytes || len(t.VoIP) > maxTokenBytes {
+		return t, fmt.Errorf("a token has more than %d bytes", maxTokenBytes)
+	}
+	a := p.apps[t.Service]
+	if a == nil {
+		return t, errors.New(`"service" must be one of ` + p.services())
+	}
+	if a.isApple {
+		return t.forAPNs()
+	}
+	return t.forFCM()
+}
+
+// forAPNs implements checkTokens for an iOS app.
+func (t Tokens) forAPNs() (Tokens, error) {
+	if !isHex(t.Token) {
+		return t, errors.New(`"token" must be in hex`)
+	}
+	if t.VoIP != "" && !isHex(t.VoIP) {
+		return t, errors.New(`"voip" must be in hex`)
+	}
+	t.Token = strings.ToLower(t.Token) // hex has two spellings
+	t.VoIP = strings.ToLower(t.VoIP)
+	return t, nil
+}
+
+// forFCM implements checkTokens for an Android app.
+func (t Tokens) forFCM() (Tokens, error) {
+	if !canBeFCMToken(t.Token) || t.key().IsPush2() {
+		return t, errors.New(`"token" is not a token of FCM`)
+	}
+	t.VoIP = ""
+	return t, nil
+}
+
+// canBeFCMToken reports whether token can come from FCM. Google promises no
+// format. So all visible ASCII passes, except what a faulty app prints for a
+// missing value or an object, such as null, Optional("abc") or Task@1a2b.
+func canBeFCMToken(token string) bool {
+	switch strings.ToLower(token) {
+	case "null", "nil", "none", "undefined":
+		return false
+	}
+	isOdd := func(c rune) bool { return c <= ' ' || c > '~' }
+	return !strings.ContainsFunc(token, isOdd) && !strings.ContainsAny(token, `"'()<>[]{}@`)
+}
