@@ -64,7 +64,13 @@ func refused(status int, reason string) error {
 // library tries again, and never disables the device.
 func tryLater(status int, reason string) error {
 	text := fmt.Sprint(status, " ", reason)
-	return &push.ReplyError{Type: "wait", Condition: "internal-server-error", Text: text}
+	condition := "internal-server-error"
+	if status == http.StatusUnauthorized || status == http.StatusForbidden {
+		// The vendor refuses the server's key. With this condition, the metrics
+		// count a refusal, so that the operator is alerted.
+		condition = "not-authorized"
+	}
+	return &push.ReplyError{Type: "wait", Condition: condition, Text: text}
 }
 
 // isTemporary reports whether the library repeats a request after err.

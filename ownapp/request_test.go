@@ -32,6 +32,18 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
+// The metrics count wait/not-authorized as a refusal.
+func TestRefusedKeyIsNotAuthorized(t *testing.T) {
+	for err, want := range map[error]string{
+		apnsError(403, []byte(`{"reason": "InvalidProviderToken"}`)):      "wait/not-authorized",
+		fcmError(401, []byte(`{"error": {"status": "UNAUTHENTICATED"}}`)): "wait/not-authorized",
+		fcmError(503, nil): "wait/internal-server-error",
+	} {
+		reply := push.ReplyOf(err)
+		assert.Equal(t, want, reply.Type+"/"+reply.Condition)
+	}
+}
+
 func TestErrorHasVendorsReason(t *testing.T) {
 	const invalid = `{"error": {"status": "INVALID_ARGUMENT", "message": "Bad TTL"}}`
 	for want, c := range map[string]failure{
