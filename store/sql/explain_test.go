@@ -137,10 +137,15 @@ func (d database) record(tb testing.TB) (database, *recorder) {
 // TestIndexes checks the database's plan for each statement of the Store. The
 // table is large enough for an index to matter.
 func TestIndexes(t *testing.T) {
+	t.Run("default", func(t *testing.T) { testIndexes(t, false) })
+	t.Run("IndexTokens", func(t *testing.T) { testIndexes(t, true) })
+}
+
+func testIndexes(t *testing.T, indexTokens bool) {
 	backends(t, func(t *testing.T, plain database) {
 		d, r := plain.record(t)
 		s := d.open(t,
-			&sqlstore.Options{CacheSize: -1, IndexTokens: true, Keys: keyring("k1", "k1")})
+			&sqlstore.Options{CacheSize: -1, IndexTokens: indexTokens, Keys: keyring("k1", "k1")})
 		db := plain.handle(t)
 		rows := 20_000
 		if d.dialect == sqlstore.SQLite { // SQLite does not consider the content of the table
@@ -169,7 +174,9 @@ func TestIndexes(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		mustFindHolders(t, s, one.Key)
+		if indexTokens {
+			mustFindHolders(t, s, one.Key)
+		}
 		for _, k := range []push.Key{one.Key, {Service: one.Service}, {}} {
 			mustRemove(t, s, one.Account, k)
 		}

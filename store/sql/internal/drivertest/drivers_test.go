@@ -31,7 +31,7 @@ type database struct {
 func (d database) open(t *testing.T, keys sqlstore.Keyring) *sqlstore.Store {
 	t.Helper()
 	t.Cleanup(func() { _ = d.db.Close() })
-	options := &sqlstore.Options{Prefix: d.prefix, CacheSize: -1, Keys: keys}
+	options := &sqlstore.Options{Prefix: d.prefix, CacheSize: -1, IndexTokens: true, Keys: keys}
 	s, err := sqlstore.Open(t.Context(), d.db, d.dialect, options)
 	require.NoError(t, err)
 	return s
@@ -66,9 +66,12 @@ func testAdministration(t *testing.T, d, other database) {
 	require.NoError(t, s.Import(ctx, all))
 	assert.Equal(t, all, list(t, s, sqlstore.Filter{}))
 	assert.Equal(t, all[7:8], list(t, s, sqlstore.Filter{Account: all[7].Account}))
+	holders, err := s.Holders(ctx, all[0].Key)
+	require.NoError(t, err)
+	assert.Len(t, holders, n/2)
 
 	backup := other.open(t, sqlstore.Keyring{})
-	_, err := backup.Replace(ctx, s)
+	_, err = backup.Replace(ctx, s)
 	require.NoError(t, err)
 	assert.Equal(t, all, list(t, backup, sqlstore.Filter{}))
 
