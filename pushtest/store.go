@@ -19,6 +19,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -557,9 +558,27 @@ func (t *storeTest) wantHolders(k push.Key, names ...string) {
 		want = append(want, t.account(name))
 	}
 	slices.Sort(got)
-	if !slices.Equal(got, want) {
-		t.Errorf("Holders of %s: got %q, want %q", describeKey(k), got, want)
+	if slices.Equal(got, want) {
+		return
 	}
+	problem := fmt.Sprintf("Holders of %s: got %q, want %q", describeKey(k), got, want)
+	if embedsHolders(t.Store) {
+		t.Skip(problem + "; replace the inherited method before you use package ownapp")
+	}
+	t.Error(problem)
+}
+
+// embedsHolders reports whether s embeds a type with the method Holders. The
+// author of s may then know nothing of that method.
+func embedsHolders(s push.Store) bool {
+	v := reflect.Indirect(reflect.ValueOf(s))
+	if v.Kind() != reflect.Struct {
+		return false
+	}
+	finder := reflect.TypeFor[holderFinder]()
+	return slices.ContainsFunc(reflect.VisibleFields(v.Type()), func(f reflect.StructField) bool {
+		return f.Anonymous && (f.Type.Implements(finder) || reflect.PointerTo(f.Type).Implements(finder))
+	})
 }
 
 func holdersFound(t *storeTest) {

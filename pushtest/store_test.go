@@ -132,6 +132,22 @@ func TestStoreNamesFaults(t *testing.T) {
 	}
 }
 
+// delegating inherits a method Holders that knows nothing of its registrations.
+type delegating struct {
+	push.Store
+	unused
+}
+
+type unused struct{}
+
+func (unused) Holders(context.Context, push.Key) ([]string, error) { return nil, nil }
+
+func TestStoreSkipsInheritedHolders(t *testing.T) {
+	pushtest.Store(t, func(*testing.T) push.Store {
+		return delegating{Store: push.NewMemoryStore()}
+	})
+}
+
 // TestFaultyStore is run by TestStoreFindsFaults.
 func TestFaultyStore(t *testing.T) {
 	fault, ok := strings.CutSuffix(os.Getenv("PUSHTEST_FAULT"), ".")
