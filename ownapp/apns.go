@@ -39,7 +39,7 @@ func (p *publisher) sendAPNs(ctx context.Context, n *push.Notification, it item)
 	// Since version 13, iOS ends an app that does not ring for a message to its
 	// VoIP token [voip]. So that token must get neither a missed call nor the
 	// end of a call.
-	if voip := voipToken(n); voip != "" && it.Kind == kindCall {
+	if voip := voipToken(n.Options); voip != "" && it.Kind == kindCall {
 		return p.sendVoIP(ctx, n, voip, it)
 	}
 	message := apnsAlert(it)
@@ -80,9 +80,9 @@ func isHex(token string) bool {
 // voipOption is the name of the publish option that stores the VoIP token.
 const voipOption = "voip"
 
-// voipToken returns the VoIP token of the device of n, or "".
-func voipToken(n *push.Notification) string {
-	for _, f := range n.Options {
+// voipToken returns the VoIP token in a device's publish options, or "".
+func voipToken(options []push.Field) string {
+	for _, f := range options {
 		if f.Var == voipOption && len(f.Values) > 0 {
 			return f.Values[0]
 		}

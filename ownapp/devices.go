@@ -91,11 +91,9 @@ func (d *Devices) Unregister(ctx context.Context, account, device string) error 
 	if err := turn.wait(ctx); err != nil {
 		return err
 	}
-	keys, err := d.keysOf(ctx, user)
-	if err != nil {
-		return err
-	}
-	return d.remove(ctx, user.account, keys...)
+	// If the Store is down, the Engine can still silence the device.
+	keys, err := d.keysOf(ctx, user, "")
+	return errors.Join(err, d.remove(ctx, user.account, keys...))
 }
 
 // A login is a user on one of her devices.
@@ -148,7 +146,7 @@ func (d *Devices) register(ctx context.Context, user login, t Tokens, confirm co
 
 	// Old tokens go first, or the limit on registrations could remove another
 	// device.
-	keys, err := d.keysOf(ctx, user)
+	keys, err := d.keysOf(ctx, user, t.VoIP)
 	if err != nil {
 		return err
 	}
@@ -184,14 +182,18 @@ func (d *Devices) enable(
 	if err == nil && slices.ContainsFunc(decision.Changes, isRenewal) {
 		return nil // SignOut would have removed the earlier registration
 	}
-	// Even an event that has failed can take effect.
+	// An event that has failed can still take effect, after a later request has
+	// found nothing to remove. The Engine makes this removal after that event.
+	if err != nil && !wasKnown {
+		return errors.Join(err, d.remove(ctx, user.account, t.key()))
+	}
 	confirmCtx, cancel := stepContext(ctx)
 	defer cancel()
 	doubt := confirm(confirmCtx)
 	if doubt == nil {
 		return err
 	}
-	if err != nil && wasKnown && !errors.Is(doubt, errUnknownUser) {
+	if err != nil && !errors.Is(doubt, errUnknownUser) {
 		return err // an outage must not cost a device its working token
 	}
 	if err := d.remove(ctx, user.account, t.key()); err != nil {
@@ -226,30 +228,46 @@ func (d *Devices) removeFromOthers(ctx context.Context, owner string, token push
 	return errors.Join(errs...)
 }
 
-// keysOf returns the keys of a device's registrations at the apps.
-func (d *Devices) keysOf(ctx context.Context, user login) ([]push.Key, error) {
+// keysOf returns the keys of a device's registrations at the apps. They include
+// those with the given VoIP token, because an app that is installed again can
+// keep that token and get a new ID. After an error, keys can be missing.
+func (d *Devices) keysOf(ctx context.Context, user login, voip string) ([]push.Key, error) {
 	all, err := d.list(ctx, user.account)
 	if err != nil {
-		return nil, fmt.Errorf("ownapp: cannot read the registrations: %w", err)
+		err = fmt.Errorf("ownapp: cannot read the registrations: %w", err)
 	}
 	var keys []push.Key
 	for _, r := range all {
+		isSame := user.owns(r) || voip != "" && voipToken(r.Options) == voip
 		// The removal of an empty node would remove the other devices too.
-		if user.owns(r) && d.publisher.serves(r.Service) && r.Node != "" {
+		if isSame && d.publisher.serves(r.Service) && r.Node != "" {
 			keys = append(keys, r.Key)
 		}
 	}
-	return keys, nil
+	return keys, err
 }
 
 // list returns the registrations of an account. It prefers the Store, because
-// Engine.Inspect hides a failed read, and a removal that is not durable yet.
+// Engine.Inspect hides a failed read, and a removal that is not durable yet. If
+// the Store fails, list returns the error with what the Engine knows.
 func (d *Devices) list(ctx context.Context, account string) ([]push.Registration, error) {
+	if d.store == nil {
+		return d.listInEngine(ctx, account)
+	}
+	listCtx, cancel := stepContext(ctx)
+	defer cancel()
+	// Another process may just have registered the device.
+	all, err := d.store.List(hostcall.Uncached(listCtx), account)
+	if err != nil {
+		all, _ = d.listInEngine(ctx, account)
+	}
+	return all, err
+}
+
+// listInEngine returns the registrations that the Engine has for an account.
+func (d *Devices) listInEngine(ctx context.Context, account string) ([]push.Registration, error) {
 	ctx, cancel := stepContext(ctx)
 	defer cancel()
-	if d.store != nil {
-		return d.store.List(ctx, account)
-	}
 	status, err := d.inspect(ctx, account)
 	if err != nil {
 		return nil, err

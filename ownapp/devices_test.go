@@ -413,6 +413,42 @@ func TestPreviousUserLosesTokenInOutage(t *testing.T) {
 	})
 }
 
+func TestSignOutSilencesInOutage(t *testing.T) {
+	withTokens(t, func(t *testing.T, w *tokenWorld) {
+		// The session keeps the account in the Engine's memory.
+		w.host.Open(pushhost.Client{JID: juliet + "/laptop"})
+		w.receive(romeo, textHi)
+		w.expect(time.Minute, iPhoneToken+" text romeo@example.net")
+		w.store.listFails.Store(true)
+		w.store.removalFails.Store(true)
+		assert.Equal(t, 503, w.request(julietsPhone, "DELETE", "").Code)
+		w.receive(romeo, textHi)
+		w.expect(time.Minute)
+	})
+}
+
+// The Store makes its change after the request has failed, and after the next.
+func TestLateWriteLeavesNoToken(t *testing.T) {
+	for user, method := range map[login]string{julietsPhone: "DELETE", nursesPhone: "PUT"} {
+		withTokens(t, func(t *testing.T, w *tokenWorld) {
+			body := tokensBody(serviceAPNs, "dd04", "")
+			w.store.delay.Store(int64(100 * time.Second))
+			assert.Equal(t, 503, w.request(julietsPhone, "PUT", body).Code)
+			w.store.delay.Store(0)
+			w.request(user, method, body)
+			w.expect(time.Hour)
+			assert.Empty(t, w.tokensOf(juliet), method)
+		})
+	}
+}
+
+func TestAppIsInstalledAgain(t *testing.T) {
+	withTokens(t, func(t *testing.T, w *tokenWorld) {
+		w.put(login{account: juliet, device: "another ID"}, "dd04", iPhoneVoIP)
+		assert.Equal(t, []string{"dd04"}, w.tokensOf(juliet))
+	})
+}
+
 // FuzzTokensBody checks that a body either is refused and changes nothing, or
 // replaces only the token of its device.
 func FuzzTokensBody(f *testing.F) {

@@ -66,6 +66,17 @@ type Config struct {
 	//
 	// Edit can be called several times for one request. If the edited body has
 	// more than 4,096 bytes, the package tries shorter texts until it fits.
+	//
+	// This Edit sets a sound for APNs, and a channel for FCM:
+	//
+	//	func(m *ownapp.Message) {
+	//		if aps, ok := m.Body["aps"].(map[string]any); ok && aps["sound"] != nil {
+	//			aps["sound"] = "chime.caf"
+	//		}
+	//		if message, ok := m.Body["message"].(map[string]any); ok {
+	//			message["data"].(map[string]any)["channel"] = m.Item["kind"]
+	//		}
+	//	}
 	Edit func(*Message)
 }
 

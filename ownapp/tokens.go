@@ -23,9 +23,10 @@ type Tokens struct {
 	// VoIP is the token of Apple's PushKit, in hex. If empty, a call is sent as
 	// an ordinary alert. VoIP is ignored for FCM.
 	//
-	// Register does not remove this token from other accounts. So if a phone's
-	// Token changes together with its user, it can still get the calls of the
-	// previous user. The app must end a call for another account at once.
+	// Register removes the account's other devices with this token, but not
+	// those of other accounts. So if a phone's Token changes together with its
+	// user, it can still get the calls of the previous user. The app must end a
+	// call for another account at once.
 	VoIP string `json:"voip,omitempty"`
 }
 

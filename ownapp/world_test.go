@@ -120,6 +120,14 @@ type troubledStore struct {
 	delay        atomic.Int64 // of Enable
 	enableFails  atomic.Bool  // after it has made its change
 	removalFails atomic.Bool
+	listFails    atomic.Bool
+}
+
+func (s *troubledStore) List(ctx context.Context, account string) ([]push.Registration, error) {
+	if s.listFails.Load() {
+		return nil, errDown
+	}
+	return s.MemoryStore.List(ctx, account)
 }
 
 func (s *troubledStore) Enable(

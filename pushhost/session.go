@@ -16,7 +16,7 @@ type Client struct {
 	// JID is the session's full JID.
 	JID string
 	// ID is the client's permanent ID from SASL2 or Bind 2 (XEP-0388,
-	// XEP-0386), or empty.
+	// XEP-0386), or the ID of a device of your own app. It can be empty.
 	ID string
 
 	// State is nil for a new session. For a session that began before a restart

@@ -92,3 +92,15 @@ func OrBackground(ctx context.Context) context.Context {
 	}
 	return ctx
 }
+
+// uncachedKey is the key with which Uncached marks a context.
+type uncachedKey struct{}
+
+// Uncached returns a context that asks package sqlstore to read past its cache.
+// Unlike a method, the request also passes the host's wrapper of a Store.
+func Uncached(ctx context.Context) context.Context {
+	return context.WithValue(ctx, uncachedKey{}, true)
+}
+
+// IsUncached reports whether ctx is from [Uncached].
+func IsUncached(ctx context.Context) bool { return ctx != nil && ctx.Value(uncachedKey{}) != nil }

@@ -150,6 +150,22 @@ func overlapTokenRequests(t *testing.T, store tokenStore) {
 	assert.Greater(t, failures, 300, "the Store must fail often")
 }
 
+// The process that gets the DELETE has cached the account before the PUT.
+func TestSignOutInAnotherProcess(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		first := d.open(t, &sqlstore.Options{IndexTokens: true, Owner: "first"})
+		second := d.open(t, &sqlstore.Options{IndexTokens: true, Owner: "second"})
+		_, err := second.List(t.Context(), account(1))
+		require.NoError(t, err)
+		tokens := ownapp.Tokens{Service: appService, Token: "aa01"}
+		require.NoError(t, startOwnApp(t, first).Register(t.Context(), account(1), "a", tokens))
+		require.NoError(t, startOwnApp(t, second).Unregister(t.Context(), account(1), "a"))
+		holders, err := first.Holders(t.Context(), push.Key{Service: appService, Node: "aa01"})
+		require.NoError(t, err)
+		assert.Empty(t, holders)
+	})
+}
+
 // startOwnApp starts a server that gets no messages, and so calls no vendor.
 func startOwnApp(t *testing.T, store tokenStore) *ownapp.Devices {
 	own := ownapp.Config{
