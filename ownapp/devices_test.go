@@ -424,6 +424,10 @@ func TestSignOutSilencesInOutage(t *testing.T) {
 		assert.Equal(t, 503, w.request(julietsPhone, "DELETE", "").Code)
 		w.receive(romeo, textHi)
 		w.expect(time.Minute)
+		w.store.listFails.Store(false)
+		w.store.removalFails.Store(false)
+		w.expect(time.Hour)
+		assert.Empty(t, w.tokensOf(juliet))
 	})
 }
 
