@@ -2,6 +2,7 @@ package webpush
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/http"
@@ -29,6 +30,8 @@ const (
 	// dialTimeout limits the time to connect. The sum of both limits is lower
 	// than Policy.ReplyTimeout, which limits the whole publish.
 	dialTimeout = 10 * time.Second
+	// handshakeTimeout limits each handshake of TLS.
+	handshakeTimeout = 10 * time.Second
 )
 
 // dial connects to the host and port in address. It implements
@@ -60,6 +63,33 @@ func (p *Publisher) dial(ctx context.Context, _, address string) (net.Conn, erro
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	return netguard.ConnectFirst(ctx, allowed, p.connect)
+}
+
+// dialProxyWithTLS connects to a proxy whose scheme is https. Without it,
+// http.Transport offers HTTP/2 to the proxy, but then sends CONNECT in HTTP/1.1
+// (net/http, Transport.dialConn).
+func (p *Publisher) dialProxyWithTLS(
+	ctx context.Context, network, address string,
+) (net.Conn, error) {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := p.dial(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	secure := tls.Client(conn, &tls.Config{
+		ServerName: host, MinVersion: tls.VersionTLS12, RootCAs: p.cfg.Roots,
+		NextProtos: []string{"http/1.1"},
+	})
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	if err := secure.HandshakeContext(ctx); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return secure, nil
 }
 
 // errInvalidName is the error for a host under .invalid that cannot be found.

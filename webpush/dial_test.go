@@ -347,8 +347,15 @@ type proxy struct {
 }
 
 func newProxy(t *testing.T, v *vendor) *proxy {
+	x := newUnstartedProxy(t, v)
+	x.Start()
+	return x
+}
+
+func newUnstartedProxy(t *testing.T, v *vendor) *proxy {
 	x := &proxy{}
-	x.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	x.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter,
+		r *http.Request) {
 		x.mu.Lock()
 		x.asked, x.auth = append(x.asked, r.Method+" "+r.Host), r.Header.Get("Proxy-Authorization")
 		x.mu.Unlock()
@@ -428,6 +435,34 @@ func TestProxy(t *testing.T) {
 			assert.Equal(t, "Basic "+base64.StdEncoding.EncodeToString([]byte("push:secret")),
 				x.auth)
 		})
+	}
+}
+
+// TestProxyWithTLS uses a proxy that prefers HTTP/2. Its certificate must be
+// checked.
+func TestProxyWithTLS(t *testing.T) {
+	for host, isValid := range map[string]bool{"127.0.0.1": true, "proxy.example.org": false} {
+		v := newVendor(t)
+		v.answers(func(_ http.ResponseWriter, r *http.Request) {
+			assert.Equal(t, 2, r.ProtoMajor, "the version of HTTP in the tunnel")
+		})
+		x := newUnstartedProxy(t, v)
+		x.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+		x.StartTLS()
+		cfg := v.config(t)
+		cfg.Proxy = &url.URL{Scheme: "https", Host: host}
+		cfg.Dial = func(ctx context.Context, _ netip.AddrPort) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", x.Listener.Addr().String())
+		}
+		p, err := webpush.New(cfg)
+		require.NoError(t, err)
+		err = publish(t.Context(), t, p, register("https://"+vendorName+"/p/1", device.New()))
+		if isValid {
+			assert.NoError(t, err)
+			assert.Len(t, v.all(), 1)
+		} else {
+			assert.ErrorAs(t, err, new(x509.HostnameError))
+		}
 	}
 }
 

@@ -87,7 +87,7 @@ func New(cfg Config) (*Publisher, error) {
 		HTTP2: &http.HTTP2Config{
 			SendPingTimeout: 15 * time.Second, PingTimeout: 10 * time.Second,
 		},
-		TLSHandshakeTimeout:    10 * time.Second,
+		TLSHandshakeTimeout:    handshakeTimeout,
 		MaxIdleConnsPerHost:    16,
 		MaxConnsPerHost:        64,
 		MaxIdleConns:           1024,
@@ -102,6 +102,7 @@ func New(cfg Config) (*Publisher, error) {
 			return nil, p.checkTarget(ctx, target)
 		}
 		transport.OnProxyConnectResponse = checkProxyResponse
+		transport.DialTLSContext = p.dialProxyWithTLS
 	}
 	p.client = &http.Client{
 		Transport: transport,
