@@ -1,6 +1,7 @@
 package webpush
 
 import (
+	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/base64"
 	"iter"
@@ -16,7 +17,7 @@ import (
 )
 
 // message is one request to a push service. It is for a whole notification, or
-// for one of the notification's stanzas.
+// for some of the notification's stanzas.
 type message struct {
 	class push.Class
 	// carried is the field Carried of the message's part of the notification.
@@ -27,23 +28,28 @@ type message struct {
 	missed bool
 	// callID is the ID of the call that the message belongs to, or empty.
 	callID string
+	// chat is the chat whose texts the message summarises, or empty.
+	chat string
+	// pressing is set if the message is sent even though the push service has
+	// asked for a pause.
+	pressing bool
 	// keys contains the device's keys. If nil, the message has no content.
 	keys *wishes.WebPush
 	// content returns the content, shortened to at most limit bytes.
 	content func(limit int) []byte
 }
 
-// messages returns the messages for a notification: a summary if the client
-// supports summaries, and otherwise a message for each stanza in the
-// notification.
+// messages returns the messages for a notification: summaries if the client
+// supports them, and otherwise a message for each stanza in the notification.
 func messages(n *push.Notification) []message {
 	if isSummary(n) {
-		return []message{summarize(n)}
+		return summaries(n)
 	}
 	keys := keysOf(n)
 	var all []message
 	for _, part := range n.Split() {
 		m := message{class: part.Class, callEnd: part.CallEnd, keys: keys, content: emptyEnvelope}
+		m.pressing = n.Class == push.ClassUrgent || n.CallEnd
 		if i := len(part.Carried) - 1; i >= 0 {
 			c := &part.Carried[i]
 			m.carried = part.Carried
@@ -107,19 +113,46 @@ func mustShowAll(n *push.Notification, endpoint *url.URL) bool {
 // that the call is over. All silent messages have the same topic, because one
 // of them is enough.
 //
+// At Mozilla's service, the summaries of a chat have the same topic. Firefox
+// ends a subscription after a few messages whose banner is gone three seconds
+// later (PushService.sys.mjs, _updateQuota). Without the topic, a user who
+// closes one banner would be charged for each message that it has replaced. But
+// the topic shows which messages have the same sender, so a client that hides
+// senders gets none.
+//
 // Other messages have no topic. Google's service keeps the messages of only
 // four topics for a device, but 100 messages without one (Firebase,
 // "Non-collapsible and collapsible messages").
-func (m *message) topic() string {
+func (m *message) topic(n *push.Notification, endpoint *url.URL) string {
 	switch {
 	case m.isSilent():
 		return "wake"
-	case m.callID == "":
-		return ""
+	case m.callID != "":
+		// The caller is left out, because a client that declines a call can
+		// address that to the user herself.
+		return hashTopic(n, "call "+m.callID)
+	case m.chat != "" && isMozilla(endpoint) && !hasOption(n, withoutTitle):
+		return hashTopic(n, "chat "+m.chat)
 	}
-	sum := sha256.Sum256([]byte(m.callID))
-	return base64.RawURLEncoding.EncodeToString(sum[:18]) // 24 characters; 32 are allowed
+	return ""
 }
+
+// hashTopic returns the topic for a call or a chat of n's account. Accounts in
+// the same browser share an endpoint, and must not replace each other's
+// messages. The device's secret keeps the push service from trying addresses.
+func hashTopic(n *push.Notification, name string) string {
+	var secret []byte
+	if keys := keysOf(n); keys != nil {
+		secret = []byte(keys.Auth.Reveal())
+	}
+	mac := hmac.New(sha256.New, secret)
+	mac.Write([]byte(n.Account + " " + name))
+	return base64.RawURLEncoding.EncodeToString(mac.Sum(nil)[:18]) // 24 characters; 32 are allowed
+}
+
+// isMozilla reports whether Mozilla's software serves the endpoint, under any
+// host name (autopush-rs, autopush-common/src/endpoint.rs).
+func isMozilla(endpoint *url.URL) bool { return strings.HasPrefix(endpoint.Path, "/wpush/") }
 
 // startsCall reports whether st announces a call. A host marks a call with a
 // payload of its own only by its class.
@@ -164,7 +197,7 @@ const (
 // suggests normal for a chat. Push services can hold other messages back while
 // a device sleeps (Apple, "Sending web push notifications in web apps and
 // browsers"; for Android, horang-labs/tessera#318).
-func (m *message) setHeaders(h http.Header) {
+func (m *message) setHeaders(h http.Header, topic string) {
 	ttl, urgency := ttlMessage, "high"
 	switch {
 	case m.missed: // nothing else tells an offline device of the call
@@ -175,7 +208,7 @@ func (m *message) setHeaders(h http.Header) {
 	}
 	h.Set("TTL", strconv.Itoa(int(ttl.Seconds())))
 	h.Set("Urgency", urgency)
-	if topic := m.topic(); topic != "" {
+	if topic != "" {
 		h.Set("Topic", topic)
 	}
 }

@@ -48,6 +48,7 @@ func TestSummaries(t *testing.T) {
 	chat := func(more map[string]any) map[string]any {
 		s := map[string]any{
 			"title": romeo, "from": romeo, "type": "chat", "count": 1.0, "body": "New Message!",
+			"to": phone.Account,
 		}
 		for k, v := range more {
 			if s[k] = v; v == nil {
@@ -166,7 +167,7 @@ func TestCalls(t *testing.T) {
 					summaryOf(t, d, got[2])
 				assert.Equal(t, map[string]any{
 					"title": romeo, "type": "call-end", "call": "call1", "body": "Missed call",
-					"count": 2.0,
+					"count": 2.0, "to": phone.Account,
 				}, end)
 				assert.NotEqual(t, fluuxTag(message), fluuxTag(call))
 				assert.NotEqual(t, fluuxTag(call), fluuxTag(end))
@@ -190,7 +191,7 @@ func TestCallThatWasNotMissed(t *testing.T) {
 	v.wait(t, 1)
 	tell(t, e, "a2", proceed)
 	end := v.wait(t, 2)[1]
-	assert.Equal(t, "The call is over", summaryOf(t, d, end)["body"])
+	assert.Equal(t, "Answered on another device", summaryOf(t, d, end)["body"])
 	assert.Equal(t, "60", end.Get("TTL"))
 
 	e = asleep(t, p, push.Policy{}, enable2("https://"+vendorName+"/p/2", "all", whole(d)))

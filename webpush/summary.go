@@ -8,7 +8,9 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	stanzas "github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -44,7 +46,7 @@ func isSignal(n *push.Notification) bool  { return hasOption(n, payloadSignal) }
 
 // summary is the JSON object that the service worker of Fluux reads
 // (processone/fluux-messenger, apps/fluux/src/sw.ts and
-// utils/pushNotificationCoalesce.ts). Call and Count are additions.
+// utils/pushNotificationCoalesce.ts). To, Call and Count are additions.
 type summary struct {
 	// Title is the name of the sender or of the chat.
 	Title string `json:"title,omitempty"`
@@ -53,11 +55,15 @@ type summary struct {
 	// this for calls, From is the caller's full JID for a call, and empty for
 	// the end of a call.
 	From string `json:"from,omitempty"`
+	// To is the user's account. A browser has one subscription for all accounts
+	// that use the same site.
+	To   string `json:"to,omitempty"`
 	Body string `json:"body,omitempty"`
 	// Type is "chat", "room", "call" or "call-end". On a click, Fluux opens a
 	// room if Type is "room".
 	Type string `json:"type,omitempty"`
-	// Call is the ID of a call. The end of the call has the same ID.
+	// Call is the ID of a call. The end of the call has the same ID, and so has
+	// a missed call.
 	Call string `json:"call,omitempty"`
 	// Count is the number of unread messages.
 	Count int `json:"count,omitempty"`
@@ -67,19 +73,113 @@ type summary struct {
 // characters in a notification.
 const maxBody = 1000
 
+// summaries returns a message for each chat and each call in n. Calls come
+// first and their ends next, so that they neither wait for texts nor fail with
+// them.
+func summaries(n *push.Notification) []message {
+	if len(n.Carried) == 0 {
+		return []message{summarize(n)}
+	}
+	var calls, ends, texts []message
+	for _, part := range splitByBanner(n) {
+		m := summarize(&part)
+		switch {
+		case m.class == push.ClassUrgent:
+			calls = append(calls, m)
+		case m.callEnd:
+			ends = append(ends, m)
+		default:
+			texts = append(texts, m)
+		}
+	}
+	return slices.Concat(calls, ends, texts)
+}
+
+// banner identifies a notification on the user's screen. Each chat has one, and
+// so has each call.
+type banner struct {
+	chat   string
+	isCall bool
+	callID string
+}
+
+// bannerOf returns the banner that shows st, a stanza of the given account.
+func bannerOf(st *push.Stanza, account string) banner {
+	if !startsCall(st) && !isMissedCall(st) && st.Content != push.ContentCallEnd {
+		// As in summary.From, an invitation that a room passes on belongs to
+		// the room.
+		return banner{chat: addr.Bare(st.From)}
+	}
+	b := banner{chat: st.Chat(account), isCall: true}
+	if st.Details != nil && st.Details.Call != nil {
+		b.callID = st.Details.Call.ID
+	}
+	return b
+}
+
+// splitByBanner returns a part of n for each banner that shows some of
+// n.Carried.
+func splitByBanner(n *push.Notification) []push.Notification {
+	var banners []banner
+	carried := make(map[banner][]push.Carried)
+	for _, c := range n.Carried {
+		b := bannerOf(&c.Stanza, n.Account)
+		if carried[b] == nil {
+			banners = append(banners, b)
+		}
+		carried[b] = append(carried[b], c)
+	}
+	var parts []push.Notification
+	for _, b := range banners {
+		parts = append(parts, partWith(n, carried[b]))
+	}
+	if highestClass(n.Carried) < n.Class { // an alert has lost its content
+		rest := partWith(n, nil)
+		rest.Class = n.Class
+		rest.CallEnd = false
+		parts = append(parts, rest)
+	}
+	return parts
+}
+
+// partWith returns a copy of n that has only the given stanzas.
+func partWith(n *push.Notification, carried []push.Carried) push.Notification {
+	part := *n
+	part.Carried = carried
+	part.Class = highestClass(carried)
+	// If n has other stanzas too, n.Body can be the text of another sender.
+	if len(carried) < max(n.Count, len(n.Carried)) {
+		part.Body = probe.StandIn(n)
+	}
+	return part
+}
+
+// highestClass returns the highest class of the stanzas, or ClassPlain.
+func highestClass(carried []push.Carried) push.Class {
+	class := push.ClassPlain
+	for i := range carried {
+		class = max(class, carried[i].Stanza.Class)
+	}
+	return class
+}
+
+// summarize returns the message for a notification whose stanzas all have the
+// same banner.
 func summarize(n *push.Notification) message {
-	m := message{class: n.Class, callEnd: n.CallEnd, keys: keysOf(n)}
-	s := summary{Type: "chat", Count: n.Unread, Body: cmp.Or(n.Body, defaultText)}
+	m := message{class: n.Class, carried: n.Carried, callEnd: n.CallEnd, keys: keysOf(n)}
+	s := summary{To: n.Account, Type: "chat", Count: n.Unread, Body: cmp.Or(n.Body, defaultText)}
 	if hasOption(n, withoutText) {
 		s.Body = defaultText
 	}
-	// The browser shows only one stanza. So a call hides a text that has waited
-	// together with it, and a text hides the end of a call.
 	class := func(c *push.Carried) push.Class { return c.Stanza.Class }
 	if shown := stanzas.Shown(n.Carried, class); shown != nil {
 		st := &shown.Stanza
 		m.callEnd = st.Content == push.ContentCallEnd
 		m.missed = endsMissedCall(n, st)
+		m.callID = callID(st)
+		if b := bannerOf(st, n.Account); !b.isCall {
+			m.chat = b.chat
+		}
 		s.describe(st, n.Account, !hasOption(n, withoutText))
 	}
 	if m.missed {
@@ -88,7 +188,7 @@ func summarize(n *push.Notification) message {
 	if hasOption(n, withoutTitle) {
 		s.Title = ""
 	}
-	m.callID = s.Call
+	m.pressing = m.class == push.ClassUrgent || m.callEnd
 	m.content = s.marshal
 	return m
 }
@@ -122,6 +222,9 @@ func (s *summary) describe(st *push.Stanza, account string, text bool) {
 		s.From = ""
 		s.Title = st.Chat(account)
 		s.Body = "The call is over"
+		if answersCall(st) {
+			s.Body = "Answered on another device"
+		}
 		return
 	case startsCall(st):
 		s.Type = "call"
@@ -136,6 +239,7 @@ func (s *summary) describe(st *push.Stanza, account string, text bool) {
 	case st.Content == push.ContentEncrypted: // its body only says that it is encrypted
 	case isMissedCall(st):
 		s.Body = missedCallText
+		s.Call = st.Details.Call.ID
 	case st.Body == "":
 		s.Body = cmp.Or(contentTexts[st.Content], s.Body)
 	case text:
@@ -147,6 +251,17 @@ func (s *summary) describe(st *push.Stanza, account string, text bool) {
 			s.Title = nick + " (" + from + ")"
 		}
 	}
+}
+
+// answersCall reports whether st, which stops the ringing, says that the user
+// has taken the call. That is a <proceed/> of XEP-0353 or an <accept/> of
+// XEP-0482.
+func answersCall(st *push.Stanza) bool {
+	if st.Details == nil || st.Details.Call == nil {
+		return false
+	}
+	action := st.Details.Call.Action
+	return action == push.CallProceed || action == push.CallAccept
 }
 
 // isMissedCall reports whether st is a call that can no longer ring.
@@ -164,7 +279,7 @@ func isFromRoom(st *push.Stanza) bool {
 }
 
 // marshal returns the summary as JSON. If the JSON is longer than limit bytes,
-// marshal shortens the text and then removes the title.
+// marshal shortens the text and then removes the title and the account.
 func (s summary) marshal(limit int) []byte {
 	for {
 		var b bytes.Buffer
@@ -178,6 +293,8 @@ func (s summary) marshal(limit int) []byte {
 			s.Body = shorten(s.Body, max(len(s.Body)-over, len(defaultText)))
 		case over > 0 && s.Title != "":
 			s.Title = ""
+		case over > 0 && s.To != "":
+			s.To = ""
 		default:
 			return plain
 		}

@@ -141,17 +141,12 @@ func (p *Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	if err != nil { // Config.Services has changed, or the stored data is damaged
 		return &push.ReplyError{Type: "cancel", Condition: "not-allowed"}
 	}
-	canWait := n.Class != push.ClassUrgent && !n.CallEnd
-	if canWait && p.pauses.containsAny(time.Now(), endpoint.Host, endpoint.String()) {
-		return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
-	}
-	contact := chooseContact(n.Contact, p.cfg.Contact)
 	var accepted []push.Carried
 	for _, m := range messages(n) {
 		if m.isSilent() && mustShowAll(n, endpoint) {
 			continue // the device could not show anything for this stanza
 		}
-		err := p.post(ctx, endpoint, contact, &m)
+		err := p.post(ctx, endpoint, n, &m)
 		if err != nil && accepted != nil {
 			return &push.PartialError{Accepted: accepted, Err: err}
 		}
@@ -163,15 +158,21 @@ func (p *Publisher) Publish(ctx context.Context, n *push.Notification) error {
 	return nil
 }
 
-// post sends one message. If the push service replies that the message is too
-// large, post sends the message again with less content. The error is a
-// *push.ReplyError if the push service refused the message, and another error
-// if there was no reply.
-func (p *Publisher) post(ctx context.Context, endpoint *url.URL, contact string, m *message) error {
+// post sends a message of n. If the push service replies that the message is
+// too large, post sends the message again with less content. The error is a
+// *push.ReplyError if the push service refused the message or has asked for a
+// pause, and another error if there was no reply.
+func (p *Publisher) post(
+	ctx context.Context, endpoint *url.URL, n *push.Notification, m *message,
+) error {
+	if !m.pressing && p.pauses.containsAny(time.Now(), endpoint.Host, endpoint.String()) {
+		return &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+	}
 	key := m.signingKey(p.cfg.Key)
 	if key == "" {
 		return fmt.Errorf("webpush: %w: Config.Key is empty", push.ErrUnsendable)
 	}
+	contact := chooseContact(n.Contact, p.cfg.Contact)
 	token, err := p.tokens.get(key, endpoint, contact, time.Now().Unix())
 	if err != nil {
 		return &push.ReplyError{Type: "cancel", Condition: "not-authorized"}
@@ -189,7 +190,7 @@ func (p *Publisher) post(ctx context.Context, endpoint *url.URL, contact string,
 		if err != nil {
 			return &push.ReplyError{Type: "cancel", Condition: "not-allowed"}
 		}
-		m.setHeaders(req.Header)
+		m.setHeaders(req.Header, m.topic(n, endpoint))
 		req.Header.Set("Authorization", token)
 		if len(body) > 0 {
 			req.Header.Set("Content-Encoding", "aes128gcm")

@@ -194,7 +194,7 @@ func TestSummary(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(read(t, d, m.body)), &s))
 	assert.Equal(t, map[string]any{
 		"title": "romeo@montague.example", "from": "romeo@montague.example",
-		"body": `Wherefore? "art" <thou>`, "type": "chat", "count": 1.0,
+		"body": `Wherefore? "art" <thou>`, "type": "chat", "count": 1.0, "to": phone.Account,
 	}, s)
 
 	tell(t, e,

@@ -7,6 +7,7 @@
 //   - Package cluster/jetstream and its partitions call NoteSlip.
 //   - Package trace calls Lane for a replay, and so do the rules' scenarios.
 //   - Package trace calls SetPolicy for a replay.
+//   - Package webpush calls StandIn.
 //   - pushtest.Integration and the tests of pushhost call Watch.
 //   - The tests in internal/test call Sizes.
 //
@@ -57,3 +58,7 @@ var NoteSlip func(dispatcher, event any, account string) string
 // SetPolicy gives a *push.Account another *push.Policy, as Engine.SetPolicy
 // does. Package push sets this variable.
 var SetPolicy func(account, policy any)
+
+// StandIn returns the Policy.StandIn with which a *push.Notification was made.
+// Package push sets this variable.
+var StandIn func(notification any) string
