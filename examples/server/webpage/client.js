@@ -74,7 +74,8 @@ class Client {
         el('error', { xmlns: 'jabber:client', type: 'cancel' }, el('service-unavailable', { xmlns: 'urn:ietf:params:xml:ns:xmpp-stanzas' }))));
     } else if (e.localName === 'message') {
       const body = [...e.children].find(c => c.localName === 'body');
-      if (body) this.onMessage((e.getAttribute('from') ?? '').split('/')[0], body.textContent);
+      const delayed = [...e.children].some(c => c.namespaceURI === 'urn:xmpp:delay');
+      if (body) this.onMessage((e.getAttribute('from') ?? '').split('/')[0], body.textContent, delayed);
     }
   }
 
@@ -102,9 +103,22 @@ function show(from, text) {
   name.textContent = from;
   item.append(name, text);
   $('messages').append(item);
+  return item;
 }
 
-const client = new Client(show);
+// pushed lists the notifications that the page shows, each with its item in the list.
+const pushed = [];
+
+// summarises reports whether a notification has the given text, or its beginning.
+const summarises = ({ body }, text) => body === text || body.endsWith('…') && text.startsWith(body.slice(0, -1));
+
+// After the login, the server delivers the messages that it has stored offline. Each
+// replaces its notification in the list.
+const client = new Client((from, text, delayed) => {
+  const i = pushed.findIndex(m => m.from === from && summarises(m, text));
+  if (delayed && i >= 0) pushed.splice(i, 1)[0].item.remove();
+  show(from, text);
+});
 
 $('login').onsubmit = async event => {
   event.preventDefault();
@@ -134,8 +148,8 @@ addEventListener('pagehide', () => client.socket?.close());
 addEventListener('pageshow', event => { if (event.persisted) location.reload(); });
 
 // Show the messages that the service worker received while the page was closed.
-for (const m of await (await caches.open('messages')).matchAll()) {
-  const { title, body } = await m.json();
-  show(title, body);
+for (const stored of await (await caches.open('messages')).matchAll()) {
+  const m = await stored.json();
+  pushed.push({ ...m, item: show(m.title, m.body) });
 }
 await caches.delete('messages');

@@ -4,10 +4,12 @@
 self.addEventListener('push', event => {
   let m = { title: 'Messages', body: 'New Message!' };
   try { m = { ...m, ...event.data.json() }; } catch { /* the message has no content */ }
-  const tag = m.call ?? m.from; // the end of a call replaces the notification of the call
+  const rings = m.type === 'call';
+  // Each chat and each call has one notification. The end of a call replaces that of the call.
+  const tag = m.call ?? (rings ? `call:${m.from}` : m.from);
   event.waitUntil((async () => {
     await (await caches.open('messages')).put(`/message/${Date.now()}-${Math.random()}`, new Response(JSON.stringify(m)));
-    await self.registration.showNotification(m.title, { body: m.body, tag, renotify: !!tag });
+    await self.registration.showNotification(m.title, { body: m.body, tag, renotify: !!tag, requireInteraction: rings });
   })());
 });
 
@@ -19,7 +21,7 @@ self.addEventListener('pushsubscriptionchange', event => {
 self.addEventListener('notificationclick', event => {
   event.notification.close();
   event.waitUntil((async () => {
-    const [page] = await self.clients.matchAll({ type: 'window' });
+    const [page] = await self.clients.matchAll({ type: 'window', includeUncontrolled: true });
     return page ? page.focus() : self.clients.openWindow('./');
   })());
 });
