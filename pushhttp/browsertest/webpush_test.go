@@ -46,9 +46,11 @@ func newVendor(t *testing.T) *vendor {
 	return v
 }
 
-// startWebPush runs examples/server for browsers, and returns the addresses of
-// its page and its inspector.
-func startWebPush(t *testing.T, v *vendor) (page, inspector string) {
+// webServer has the addresses of a running examples/server.
+type webServer struct{ page, inspector, clients string }
+
+// startWebPush runs examples/server for browsers whose push service is v.
+func startWebPush(t *testing.T, v *httptest.Server) webServer {
 	program := filepath.Join(t.TempDir(), "server")
 	build := exec.Command("go", "build", "-o", program, ".")
 	build.Dir = filepath.Join("..", "..", "examples", "server")
@@ -59,8 +61,9 @@ func startWebPush(t *testing.T, v *vendor) (page, inspector string) {
 		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: v.Certificate().Raw}), 0o600))
 	cmd := exec.CommandContext(t.Context(), program, "-webpush", "-websocket", "127.0.0.1:0",
 		"-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0", "-inspect", "127.0.0.1:0",
-		"-user", "juliet:balcony", "-user", "romeo:orchard", "-webpush-service",
-		v.Listener.Addr().String(), "-webpush-network", "127.0.0.0/8")
+		"-user", "juliet:balcony", "-user", "romeo:orchard", "-user", "paris:orchard",
+		"-user", "tybalt:orchard", "-webpush-service", v.Listener.Addr().String(),
+		"-webpush-network", "127.0.0.0/8")
 	cmd.Env = append(os.Environ(), "SSL_CERT_FILE="+roots)
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second
@@ -71,14 +74,14 @@ func startWebPush(t *testing.T, v *vendor) (page, inspector string) {
 	t.Cleanup(func() { _ = cmd.Wait() })
 	urls := make(map[string]string) // by the first word of their line
 	lines := bufio.NewScanner(stdout)
-	for urls["page"] == "" || urls["inspector"] == "" {
+	for urls["page"] == "" || urls["inspector"] == "" || urls["clients"] == "" {
 		require.True(t, lines.Scan(), "the server did not print its addresses")
 		if words := strings.Fields(lines.Text()); len(words) > 1 {
 			urls[words[0]] = words[1]
 		}
 	}
 	go io.Copy(io.Discard, stdout) // the server would block if its output were not read
-	return urls["page"], urls["inspector"]
+	return webServer{page: urls["page"], inspector: urls["inspector"], clients: urls["clients"]}
 }
 
 // awaitSessionEnd waits until the server has noticed the end of a session.
@@ -186,7 +189,8 @@ func TestWebPush(t *testing.T) {
 	t.Parallel()
 	ctx := full.context(t)
 	v, d := newVendor(t), device.New()
-	url, inspector := startWebPush(t, v)
+	server := startWebPush(t, v.Server)
+	url := server.page
 	s := &site{t: t, url: url}
 	s.tab(ctx)
 	registration := make(chan string, 8)
@@ -223,7 +227,7 @@ func TestWebPush(t *testing.T) {
 	s.shot("webpush-page")
 
 	s.do(goTo(url + "domain")) // the page is closed, and its connection with it
-	awaitSessionEnd(t, inspector)
+	awaitSessionEnd(t, server.inspector)
 	promised[bool](s, writeAs+`('romeo', 'orchard', 'juliet@localhost', 'It is the east')`)
 	plain, err := d.Read(receive(t, v.got, "the push message"))
 	require.NoError(t, err)
@@ -238,4 +242,12 @@ func TestWebPush(t *testing.T) {
 	assert.Equal(t, "romeo@localhost: It is the east", receive(t, shown, "the notification"))
 	s.do(goTo(url))
 	s.see("It is the east")
+
+	// After the login, the text also arrives from offline storage.
+	s.do(chromedp.SendKeys(chromedp.CSS("[name=user]"), "juliet"),
+		chromedp.SendKeys(chromedp.CSS("[name=password]"), "balcony"+kb.Enter),
+		ready("#notify:enabled"))
+	promised[bool](s, writeAs+`('romeo', 'orchard', 'juliet@localhost', 'Arise')`)
+	s.see("Arise")
+	assert.Equal(t, 1, strings.Count(s.text(), "It is the east"))
 }

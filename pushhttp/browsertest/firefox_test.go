@@ -1,0 +1,207 @@
+package browsertest
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/test/device"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// TestFirefox runs the JavaScript of docs/webpush.md as it is printed. Firefox
+// subscribes, decrypts and shows its banners itself. The test replaces only
+// Mozilla's push service, and speaks XMPP for the page.
+func TestFirefox(t *testing.T) {
+	testenv.Long(t)
+	testenv.Slow(t)
+	program := firefoxProgram(t)
+	t.Parallel()
+	service := newAutopush(t)
+	server := startWebPush(t, service.endpoints)
+	page := serveManual(t)
+	f := startFirefox(t, program, "ws://"+service.socket.Listener.Addr().String())
+
+	// The browser still has a subscription for an earlier key of the server.
+	f.goTo(page)
+	old := f.subscribe(device.New().Public())
+	juliet := server.logIn(t, "juliet", "balcony")
+	services := ask(t, juliet,
+		`<iq type="get" id="1" to="localhost"><services xmlns="p1:push:webpush"/></iq>`)
+	vapid := services.Find("service").Get("vapid")
+	id := f.subscribe(vapid)
+	require.NotEqual(t, old, id)
+	require.Equal(t, id, f.subscribe(vapid), "the next login must keep the subscription")
+	ask(t, juliet, `<iq type="set" id="2"><push xmlns="p1:push"><notification>`+
+		`<type>webpush</type><id>`+id+`</id></notification></push></iq>`)
+	juliet.Close()
+	awaitSessionEnd(t, server.inspector)
+	f.goTo("about:blank")
+
+	// A text is shown, and a click on it opens the page.
+	romeo := server.logIn(t, "romeo", "orchard")
+	tellJuliet(t, romeo, "<body>It is the east</body>")
+	f.awaitBanners("romeo@localhost: It is the east")
+	f.clickBanner()
+	f.awaitBanners()
+	f.await(listTabs, "about:blank", page)
+
+	// Three people write before the push service has answered.
+	paris := server.logIn(t, "paris", "orchard")
+	tybalt := server.logIn(t, "tybalt", "orchard")
+	func() {
+		service.busy.Lock()
+		defer service.busy.Unlock()
+		tellJuliet(t, romeo, "<body>Arise</body>")
+		tellJuliet(t, paris, "<body>Thursday</body>")
+		tellJuliet(t, tybalt, "<body>Draw</body>")
+	}()
+	f.awaitBanners("paris@localhost: Thursday", "romeo@localhost: Arise", "tybalt@localhost: Draw")
+	f.closeBanners()
+
+	// The end of a call replaces the call.
+	const call = `xmlns="urn:xmpp:jingle-message:0" id="c1"`
+	const store = `<store xmlns="urn:xmpp:hints"/>`
+	tellJuliet(t, romeo, `<propose `+call+`>`+
+		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`+store)
+	f.awaitBanners("romeo@localhost: Incoming call")
+	tellJuliet(t, romeo, `<retract `+call+`/>`+store)
+	f.awaitBanners("romeo@localhost: Missed call")
+
+	// A logout ends the subscription.
+	f.goTo(page)
+	script[any](f, inPage, `return window.logOut()`)
+	assert.Eventually(t, func() bool { return service.subscriptions() == 0 },
+		patience, 50*time.Millisecond)
+}
+
+var javaScriptBlock = regexp.MustCompile("(?s)```js\n(.*?)```")
+
+// serveManual serves a site with the JavaScript of docs/webpush.md, and returns
+// the address of its page.
+func serveManual(t *testing.T) string {
+	manual, err := os.ReadFile(filepath.Join("..", "..", "docs", "webpush.md"))
+	require.NoError(t, err)
+	var worker, subscribe, logOut string
+	for _, m := range javaScriptBlock.FindAllStringSubmatch(string(manual), -1) {
+		switch block := m[1]; {
+		case strings.HasPrefix(block, "self."):
+			worker += block
+		case strings.Contains(block, ".subscribe("):
+			subscribe += block
+		default:
+			logOut += block
+		}
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/worker.js", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "text/javascript")
+		_, _ = io.WriteString(w, worker)
+	})
+	mux.HandleFunc("/{$}", func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `<!doctype html><title>Messages</title><script>
+			async function subscribe(vapid) { %s return subscription.toJSON(); }
+			async function logOut() { %s }
+			</script>`, subscribe, logOut)
+	})
+	site := httptest.NewServer(mux)
+	t.Cleanup(site.Close)
+	return site.URL + "/"
+}
+
+func (s webServer) logIn(t *testing.T, user, password string) *peer.Client {
+	conn, err := net.Dial("tcp", s.clients)
+	require.NoError(t, err)
+	c, err := peer.Connect(conn,
+		peer.Login{Domain: "localhost", User: user, Password: password, Resource: "web"})
+	require.NoError(t, err)
+	t.Cleanup(c.Drop)
+	return c
+}
+
+// ask sends an IQ, and returns its result.
+func ask(t *testing.T, c *peer.Client, iq string) *element.Element {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	reply, err := c.Ask(ctx, iq)
+	require.NoError(t, err)
+	require.Equal(t, "result", reply.Get("type"), "%s", reply)
+	return reply
+}
+
+// tellJuliet sends a message, and waits until the server has handled it.
+func tellJuliet(t *testing.T, c *peer.Client, content string) {
+	t.Helper()
+	message := `<message type="chat" to="juliet@localhost">` + content + `</message>`
+	require.NoError(t, c.Raw([]byte(message)))
+	ask(t, c, `<iq type="get" id="ping" to="localhost"><ping xmlns="urn:xmpp:ping"/></iq>`)
+}
+
+// subscribe runs step 3 of the manual, and returns the <id/> for step 4.
+func (f *firefox) subscribe(vapid string) string {
+	f.t.Helper()
+	return script[string](f, inPage, `return window.subscribe(arguments[0]).then(
+		s => [s.endpoint, s.keys.p256dh, s.keys.auth].join('#'))`, vapid)
+}
+
+// These scripts run in the browser. Each banner is a window of its own, with
+// the code of toolkit/components/alerts/alert.js.
+const (
+	bannerWindows = `[...Services.wm.getEnumerator('alert:alert')]
+		.filter(w => !w.closed && w.document.readyState == 'complete')`
+	listBanners = `return ` + bannerWindows + `.map(w =>
+		w.document.getElementById('alertTitleLabel')?.getAttribute('value') + ': ' +
+		w.document.getElementById('alertTextLabel')?.textContent)`
+	listTabs = `return window.gBrowser.tabs.map(t => t.linkedBrowser.currentURI.spec)`
+)
+
+// await waits until a script in the browser returns the given texts, in any
+// order.
+func (f *firefox) await(list string, want ...string) {
+	f.t.Helper()
+	slices.Sort(want)
+	var got []string
+	for until := time.Now().Add(patience); time.Now().Before(until); {
+		got = script[[]string](f, inBrowser, list)
+		slices.Sort(got)
+		if slices.Equal(got, want) {
+			return
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	f.t.Fatalf("Firefox shows %q, want %q", got, want)
+}
+
+// awaitBanners waits until the screen has exactly the given banners.
+func (f *firefox) awaitBanners(want ...string) {
+	f.t.Helper()
+	f.await(listBanners, want...)
+}
+
+// clickBanner clicks the only banner.
+func (f *firefox) clickBanner() {
+	f.t.Helper()
+	script[any](f, inBrowser, bannerWindows+`[0].onAlertClick()`)
+}
+
+func (f *firefox) closeBanners() {
+	f.t.Helper()
+	script[any](f, inBrowser, bannerWindows+`.forEach(w => w.onAlertClose())`)
+	f.awaitBanners()
+}
