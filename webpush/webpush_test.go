@@ -305,6 +305,7 @@ func TestPause(t *testing.T) {
 func TestReplies(t *testing.T) {
 	v := newVendor(t)
 	cfg := v.config(t)
+	const badToken = "wait/not-authorized" // an alert in metrics/prometheus depends on it
 	for _, c := range []struct {
 		status     int
 		retryAfter string
@@ -320,11 +321,11 @@ func TestReplies(t *testing.T) {
 		{status: 413, want: "modify/payload-too-big", again: 2},
 		{status: 401, want: "auth/not-authorized", again: 2},
 		{status: 403, want: "auth/forbidden", again: 2},
-		{status: 403, body: `{"reason":"BadJwtToken"}`, want: "wait/", again: 2},
-		{status: 403, body: "permission denied: invalid JWT provided", want: "wait/", again: 2},
-		{status: 403, body: "exp claim MUST NOT be more than 24 hours", want: "wait/", again: 2},
-		{status: 401, body: "Invalid VAPID token", want: "wait/", again: 2},
-		{status: 401, body: "The VAPID token expiration is too long", want: "wait/", again: 2},
+		{status: 403, body: `{"reason":"BadJwtToken"}`, want: badToken, again: 2},
+		{status: 403, body: "permission denied: invalid JWT provided", want: badToken, again: 2},
+		{status: 403, body: "exp claim MUST NOT be more than 24 hours", want: badToken, again: 2},
+		{status: 401, body: "Invalid VAPID token", want: badToken, again: 2},
+		{status: 401, body: "The VAPID token expiration is too long", want: badToken, again: 2},
 		{status: 401, body: "VAPID public key mismatch", want: "auth/not-authorized", again: 2},
 		{status: 400, want: "modify/bad-request", again: 2},
 		{status: 429, want: "wait/resource-constraint", again: 2},
