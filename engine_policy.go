@@ -30,9 +30,9 @@ func (e *Engine) Policy() Policy { return *e.policy.Load().resolve() }
 // later, the Engine begins to rewrite them in the [Keeper]. If p turns one of
 // these settings on, that applies only to new messages.
 //
-// The Engine does not decide earlier events again. A shorter MinInterval also
-// shortens the pauses that have begun. Other delays and retries keep their
-// time.
+// The Engine does not decide earlier events again. A shorter MinInterval or
+// Grace also shortens the waits that have begun. Other delays and retries keep
+// their time.
 //
 // [table of settings]: https://github.com/xmpp-push/push/blob/main/docs/operators.md#settings
 func (e *Engine) SetPolicy(p Policy) error {
@@ -71,14 +71,15 @@ func (e *Engine) replacePolicy(p Policy) (changed bool, err error) {
 		return false, ErrClosed
 	}
 	changes := setting.Changes(e.Policy().Settings(), p.Settings())
-	if len(changes) == 0 {
-		return false, nil
-	}
 	if err := refuseFixed(changes); err != nil {
 		return false, err
 	}
+	// Even without changes, p can have new values that other settings override.
 	resolved := p.resolve()
 	e.policy.Store(resolved)
+	if len(changes) == 0 {
+		return false, nil
+	}
 	for i := range e.shards {
 		for _, en := range e.shards[i].accounts.All() {
 			en.changePolicy(resolved)

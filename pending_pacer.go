@@ -31,9 +31,10 @@ import (
 // Here a refusal is any error that counts against the device (see Outcome).
 // Later notifications then wait like a retry.
 //
-// The stanzas of a class expire together with the newest one. By rising class,
-// the limit is Policy.Expire for a silent wake-up, ExpireImportant for a
-// message, and ExpireUrgent for a call, which then becomes a missed call.
+// In each batch, the stanzas of a class expire together with the newest one. By
+// rising class, the limit is Policy.Expire for a silent wake-up,
+// ExpireImportant for a message, and ExpireUrgent for a call, which then
+// becomes a missed call.
 //
 // These transitions lead through a publish:
 //
@@ -97,7 +98,8 @@ type pacer struct {
 	wantedUntil instant
 	// grace is how long the user must have been inactive on other devices
 	// before the notification is sent (Policy.Grace). If the waiting stanzas
-	// have different grace periods, the shortest one applies.
+	// have different grace periods, the shortest one applies. See also
+	// Account.currentGrace.
 	grace time.Duration
 	// lastError is the time of the last error reply. It is zero after a
 	// successful publish.
@@ -670,12 +672,13 @@ func (a *Account) quietUntil(r *registration) instant {
 		return 0
 	}
 	until := max(r.pace.notBefore, r.pace.fetchEnd())
+	grace := a.currentGrace(r)
 	for _, s := range a.sessions {
 		applies := s.bound == r || a.policy.DoNotDisturbAllDevices && !s.hibernated()
 		if s.dnd && applies && a.heedsDoNotDisturb(r) {
 			return never
 		}
-		if s.hibernated() || s.lastActive == 0 || r.pace.grace == 0 {
+		if s.hibernated() || s.lastActive == 0 || grace == 0 {
 			continue
 		}
 		// A session that claims r, but is not bound to it, is an older session
@@ -683,9 +686,26 @@ func (a *Account) quietUntil(r *registration) instant {
 		if s.bound == r || s.claims(r.Key) {
 			continue
 		}
-		until = max(until, toInstant(s.lastActive.Time().Add(r.pace.grace)))
+		until = max(until, toInstant(s.lastActive.Time().Add(grace)))
 	}
 	return until
+}
+
+// currentGrace returns the grace period of the waiting notification for r, as
+// far as the policy or the client still asks for it. The operator may have
+// shortened Policy.Grace since the stanzas arrived, with or without a restart.
+// Each activity of the user would otherwise renew the old period.
+func (a *Account) currentGrace(r *registration) time.Duration {
+	grace := min(r.pace.grace, a.policy.Grace)
+	if grace == r.pace.grace || !usesPush2(r.Wishes) {
+		return grace
+	}
+	for _, m := range r.Wishes.Push2.Matches {
+		if m.Grace <= r.pace.grace { // a longer one was not for these stanzas
+			grace = max(grace, m.Grace)
+		}
+	}
+	return grace
 }
 
 // whyQuiet returns the Verdict's Detail for a result of Account.quietUntil.

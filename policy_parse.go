@@ -30,15 +30,17 @@ import (
 //   - An empty value restores the default. So does the word default.
 //   - AllowedServices is a list of domains, or the word all.
 //   - Contact is a mailto or https URI, or the word none.
-//   - StandIn is a text. A word such as off or none sets NoStandIn instead, and
-//     a word such as on restores the usual text.
+//   - StandIn is a text. A word such as off or none sets NoStandIn instead,
+//     until StandIn gets another value. A word such as on restores the usual
+//     text.
 //   - Services is a list such as "a.example:20s:loud, b.example:5s", which
 //     replaces the table. A name such as Services.a.example.Interval changes
 //     one trait of one service, whose JID can then contain colons and commas.
 //     A service's entry replaces all its built-in traits.
 //
-// If Set returns an error, p is unchanged. Set does not compare settings with
-// each other; [Policy.Validate] and [New] do.
+// A value replaces the setting's earlier value, even if it is a list. If Set
+// returns an error, p is unchanged. Set does not compare settings with each
+// other; [Policy.Validate] and [New] do.
 func (p *Policy) Set(nameAndValue string) error {
 	name, value, ok := strings.Cut(nameAndValue, "=")
 	if !ok {
@@ -151,6 +153,8 @@ func (p *Policy) set(s setting.Pair) (string, error) {
 	case "StandIn":
 		p.setStandIn(s.Value)
 		return name, nil
+	case "NoStandIn":
+		p.standInIsOff = false
 	case "Contact":
 		p.setContact(s.Value)
 		return name, nil
@@ -189,10 +193,15 @@ func turnOff(name string, f reflect.Value) error {
 // setStandIn sets p.StandIn. A word such as "off" is taken as a switch, because
 // users would otherwise see it as the text of each notification.
 func (p *Policy) setStandIn(text string) {
+	if p.standInIsOff {
+		p.standInIsOff = false
+		p.NoStandIn = false
+	}
 	switch {
 	case setting.IsDefault(text):
 		p.StandIn = ""
 	case setting.IsNo(text), setting.IsNone(text):
+		p.standInIsOff = !p.NoStandIn
 		p.NoStandIn = true
 	case setting.IsYes(text):
 		p.StandIn = ""

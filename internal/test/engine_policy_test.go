@@ -7,8 +7,10 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,6 +24,7 @@ import (
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/trace"
+	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests Engine.SetPolicy.
@@ -99,6 +102,77 @@ func TestSettingsThatNeedRestart(t *testing.T) {
 		assert.Equal(t, want, maps.Collect(e.Policy().Settings()), name)
 		require.NoError(t, e.Close(t.Context()))
 	}
+}
+
+// settingValues returns values of each kind that Set accepts for a setting.
+func settingValues(name string) []string {
+	values := []string{
+		"default", "off", "on", "3", "14", "20", "5s", "5m", "12h", "Hallo", "a.example",
+		"b.example", "a.example:20s", "b.example:loud",
+	}
+	return slices.DeleteFunc(values, func(v string) bool {
+		return new(Policy).Set(name+"="+v) != nil
+	})
+}
+
+// TestLaterValueReplacesEarlier gives random values to a few settings, one
+// after the other. The result must be that of the last value of each.
+func TestLaterValueReplacesEarlier(t *testing.T) {
+	names := slices.Sorted(maps.Keys(maps.Collect(Policy{}.Settings())))
+	groups := [][]string{ // the settings of a group affect each other
+		{"StandIn", "NoStandIn"}, {"MaxErrors", "MaxErrorsUnproven"},
+		{"Expire", "ExpireImportant"}, {"RetryMin", "RetryMax"}, {"MaxResume", "WakeBefore"},
+	}
+	for _, name := range names {
+		groups = append(groups, []string{name})
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	for _, group := range groups {
+		for range 30 {
+			var settings []string
+			for range 8 {
+				name := group[random.IntN(len(group))]
+				values := settingValues(name)
+				settings = append(settings, name+"="+values[random.IntN(len(values))])
+			}
+			checkLastValues(t, settings)
+		}
+	}
+}
+
+// checkLastValues applies settings to a Policy and to a running Engine.
+func checkLastValues(t *testing.T, settings []string) {
+	e, err := New(Config{Host: "example.com", Publisher: accept})
+	require.NoError(t, err)
+	defer e.Close(t.Context())
+	var p Policy
+	var accepted []string // by the Engine
+	for i, s := range settings {
+		require.NoError(t, p.Set(s))
+		require.Equal(t, lastValues(t, settings[:i+1]), maps.Collect(p.Settings()), settings[:i+1])
+		if e.SetPolicy(changedPolicy(t, e, s)) == nil {
+			accepted = append(accepted, s)
+		}
+		require.Equal(t, lastValues(t, accepted), maps.Collect(e.Policy().Settings()), accepted)
+	}
+}
+
+// lastValues returns the result of only the last value of each setting.
+//
+// Two values of StandIn are switches for NoStandIn. So "off" keeps the earlier
+// text for a later NoStandIn=no, and a later text does not undo "on".
+func lastValues(t *testing.T, settings []string) map[string]string {
+	var p Policy
+	for i, s := range settings {
+		name, _, _ := strings.Cut(s, "=")
+		replaces := func(later string) bool {
+			return strings.HasPrefix(later, name+"=") && later != "StandIn=off"
+		}
+		if s == "StandIn=on" || !slices.ContainsFunc(settings[i+1:], replaces) {
+			require.NoError(t, p.Set(s))
+		}
+	}
+	return maps.Collect(p.Settings())
 }
 
 func TestSetPolicyErrors(t *testing.T) {
@@ -233,6 +307,61 @@ func TestSetPolicyShortensPause(t *testing.T) {
 			assert.Equal(t, 1, pub.Accepted(juliet), setting)
 			pass(2 * time.Second)
 			assert.Equal(t, 2, pub.Accepted(juliet), setting)
+		})
+	}
+}
+
+// An alert waits while the user is active at her desk. The operator then
+// changes Grace, which was 30 minutes.
+func TestShorterGrace(t *testing.T) {
+	for name, c := range map[string]struct {
+		grace    time.Duration
+		restarts bool
+		matches  []wishes.Match // of a client with Push 2.0
+		want     time.Duration
+	}{
+		"off":               {},
+		"shorter":           {grace: 3 * time.Minute, want: 3 * time.Minute},
+		"longer":            {grace: time.Hour, want: 30 * time.Minute},
+		"after a restart":   {grace: 3 * time.Minute, restarts: true, want: 3 * time.Minute},
+		"the client's wish": {matches: []wishes.Match{{Grace: 5 * time.Minute}}, want: 5 * time.Minute},
+		"a wish for others": {matches: []wishes.Match{{}, {Grace: time.Hour}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				pub := new(double.Publisher)
+				policy := Policy{Grace: 30 * time.Minute, Expire: 24 * time.Hour}
+				cfg := Config{Publisher: pub, Store: NewMemoryStore(), Policy: policy}
+				e := newEngine(t, cfg)
+				enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
+				if c.matches != nil {
+					enable.Node = "urn:xmpp:push2:0#phone"
+					enable.Wishes = &wishes.Wishes{
+						Push2: &wishes.Push2{Client: wishes.NewSecret("c"), Matches: c.matches},
+					}
+				}
+				desk := SessionID{Account: juliet, ID: "desk"}
+				handle(t, e, enable, SessionOpen{Session: desk}, SessionActive{Session: desk},
+					ArchiveAdded{Account: juliet, Stanza: message("1")})
+				pass(time.Second)
+				require.Empty(t, pub.Published())
+
+				if c.restarts {
+					require.NoError(t, e.Close(t.Context()))
+					cfg.Policy.Grace = c.grace
+					e = newEngine(t, cfg)
+					handle(t, e, SessionOpen{Session: desk}, SessionActive{Session: desk})
+				} else {
+					setPolicy(t, e, "Grace="+c.grace.String())
+				}
+				defer e.Close(t.Context())
+				if c.want > 0 {
+					pass(c.want - 5*time.Second)
+					assert.Empty(t, pub.Published())
+				}
+				pass(10 * time.Second)
+				assert.Len(t, pub.Published(), 1)
+			})
 		})
 	}
 }
