@@ -621,6 +621,7 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		{[]string{"-format", "json", "-summary"}, "-summary has no effect with -format json", 0},
 		{[]string{"-why", "m1", "-since", "1s"}, "-since has no effect with -why", 0},
 		{[]string{"-policy", "SkipPlain=true", "-trouble"}, "-trouble has no effect with -policy", 0},
+		{[]string{"-policy", "Services=a.example:loud", "-policy", "Services=b.example:loud"}, "Services replaces the earlier list", 0},
 		{[]string{"recording.jsonl", "-summary"}, "no such file", 2},
 		{[]string{"--", "-summary"}, "write flags before the names of files", 2},
 		{[]string{"-since", "10s", "-until", "5s"}, "-until is not after -since", 0},

@@ -103,6 +103,9 @@ func (o *options) reportUnused(fs *flag.FlagSet, args []string, stderr io.Writer
 	if textfile.IsTerminal(stderr) {
 		reportRepeated(fs, args, stderr)
 	}
+	for _, warning := range setting.ListWarnings(o.policy) {
+		warnf(stderr, "-policy: %s", warning)
+	}
 	if !slices.Contains([]string{"auto", "always", "never"}, o.color) {
 		warnf(stderr, "-color %q has no effect: it can be auto, always or never", o.color)
 	}

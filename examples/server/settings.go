@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/internal/textfile"
 )
 
@@ -33,7 +34,8 @@ func followSettings(ctx context.Context, o *options, s *Server, hangups <-chan o
 
 // reloadSettings passes the current settings of the file to the Engine.
 func reloadSettings(o *options, s *Server) error {
-	policy, err := readSettings(o.policyFile, o.flagPolicy)
+	warn := func(text string) { s.log.Warn(text, "file", o.policyFile) }
+	policy, err := readSettings(o.policyFile, o.flagPolicy, warn)
 	if err != nil {
 		return err
 	}
@@ -44,11 +46,15 @@ func reloadSettings(o *options, s *Server) error {
 	return engine.SetPolicy(policy)
 }
 
-// readSettings returns p with the changes that a file lists.
-func readSettings(file string, p push.Policy) (push.Policy, error) {
+// readSettings returns p with the changes that a file lists. It calls warn for
+// each line that is valid, but probably a mistake.
+func readSettings(file string, p push.Policy, warn func(string)) (push.Policy, error) {
 	text, err := textfile.Read(file)
 	if err != nil {
 		return push.Policy{}, err
+	}
+	for i, warning := range setting.ListWarnings(splitLines(text)) {
+		warn(fmt.Sprintf("line %d: %s", i+1, warning))
 	}
 	return parseSettings(text, p)
 }
@@ -59,9 +65,11 @@ var (
 	lineComment = regexp.MustCompile(`(^|\s)#.*`)
 )
 
+func splitLines(text []byte) []string { return lineEnd.Split(string(textfile.UTF8(text)), -1) }
+
 // parseSettings returns p with the changes that text lists, one on each line.
 func parseSettings(text []byte, p push.Policy) (push.Policy, error) {
-	for i, line := range lineEnd.Split(string(textfile.UTF8(text)), -1) {
+	for i, line := range splitLines(text) {
 		if err := applyLine(&p, line); err != nil {
 			return push.Policy{}, fmt.Errorf("line %d: %w", i+1, err)
 		}

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -44,6 +45,32 @@ func TestSettingsFile(t *testing.T) {
 	} {
 		_, err := parseSettings([]byte(text), push.Policy{})
 		assert.ErrorContains(t, err, want, text)
+	}
+}
+
+// A list that replaces an earlier one is valid, but gets a warning.
+func TestRepeatedList(t *testing.T) {
+	const warning = " replaces the earlier list; to keep both, write one list with commas\n"
+	for settings, want := range map[string]string{
+		"AllowedServices=a.example allowed.services=b.example": "AllowedServices" + warning,
+		"Services=a.example:loud services=b.example:loud":      "Services" + warning,
+		"Services.a.example.Loud=yes Services=b.example:loud":  "Services" + warning,
+		"Services=a.example:loud Services.b.example.Loud=yes":  "",
+		"Services=a.example:loud AllowedServices=b.example":    "",
+		"Grace=1m Grace=2m": "",
+	} {
+		first, second, _ := strings.Cut(settings, " ")
+		file := filepath.Join(t.TempDir(), "push.conf")
+		require.NoError(t, os.WriteFile(file, []byte(first+"\n#"+first+"\n\t"+second), 0o600))
+		for prefix, args := range map[string][]string{
+			"server: -policy: ":                           {"-policy", first, "-policy", second},
+			"server: -policy-file " + file + ": line 3: ": {"-policy-file", file, "-policy", first},
+		} {
+			var stderr strings.Builder
+			_, err := parse(args, &stderr)
+			require.NoError(t, err, args)
+			assert.Equal(t, want, strings.TrimPrefix(stderr.String(), prefix), args)
+		}
 	}
 }
 
@@ -100,6 +127,7 @@ func TestHangup(t *testing.T) {
 	// to its default, or to the value of its flag.
 	reload("max-errors=7", `settings changed.*" IncludeBody=no\n`)
 	reload("", `settings changed.*" MaxErrors=5\s`)
+	reload("services=a.example:5s\nservices=b.example:5s", `line 2: Services replaces`)
 	assert.NoError(t, phone.Settle(t.Context()), "the client must stay connected")
 }
 
