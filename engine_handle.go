@@ -132,6 +132,7 @@ func (e *Engine) handle(ctx context.Context, ev Event, d *Decision) error {
 		// This is the usual case: the account has not enabled push.
 		return nil
 	}
+	ev = e.withOwnTimes(ev)
 	en, err := e.lockOrDefer(ctx, s, name, ev, n, &cached, d)
 	if en == nil {
 		return err // nil if ev was deferred
@@ -184,9 +185,7 @@ func (e *Engine) withCallTime(ev Event, arrived time.Time, hasHooks bool) Event 
 	}
 	return copyEvent(ev, func(st Stanza) Stanza {
 		if c := st.call(); st.Class == ClassUrgent && c != nil && c.Sent.IsZero() {
-			st.Details = new(*st.Details)
-			st.Details.Call = new(*c)
-			st.Details.Call.Sent = arrived
+			return withCallSent(st, arrived)
 		}
 		return st
 	})

@@ -70,10 +70,6 @@ func (h *hostCode) init(cfg Config) {
 	h.reportsDecisions = h.logsDecisions || h.observer.Decided != nil
 }
 
-// The method now returns the current time. The result never goes back, even if
-// the system clock does.
-func (h *hostCode) now() time.Time { return h.wall.Add(time.Since(h.start)) }
-
 // maxHanging limits the hanging calls of a hook. These are calls that have
 // exceeded their time limit and have not returned yet. At the limit, the hook
 // is not called any more until one of them returns.

@@ -1,0 +1,70 @@
+package push
+
+import "time"
+
+// This file contains the Engine's clock, and converts the host's times to it.
+
+// The method now returns the current time. The result never goes back, even if
+// the system clock does. Nor does it jump ahead, because one wrong step of the
+// system clock would then expire all waiting alerts.
+func (h *hostCode) now() time.Time { return h.wall.Add(time.Since(h.start)) }
+
+// skew returns how far the system clock is ahead of the Engine's clock. The two
+// differ after the system clock was set, or the machine was suspended. A
+// difference of less than a second counts as none.
+func (h *hostCode) skew() time.Duration {
+	system := time.Now()
+	own := h.wall.Add(system.Sub(h.start))
+	skew := system.Sub(own)
+	if skew.Abs() < time.Second {
+		return 0
+	}
+	return skew
+}
+
+// onOwnClock converts a time of the host to the Engine's clock. The zero time
+// stays zero.
+func (h *hostCode) onOwnClock(t time.Time) time.Time {
+	if t.IsZero() || h.skew() == 0 {
+		return t
+	}
+	return h.now().Add(time.Until(t))
+}
+
+// withOwnTimes returns ev with all its times on the Engine's clock.
+func (h *hostCode) withOwnTimes(ev Event) Event {
+	if h.skew() == 0 {
+		return ev
+	}
+	switch e := ev.(type) {
+	case SessionRestored:
+		e.Until = h.onOwnClock(e.Until)
+		ev = e
+	case HibernationStart:
+		e.Until = h.onOwnClock(e.Until)
+		ev = e
+	}
+	if !isCallEvent(ev) {
+		return ev
+	}
+	return copyEvent(ev, func(st Stanza) Stanza {
+		if c := st.call(); c != nil {
+			return withCallSent(st, h.onOwnClock(c.Sent))
+		}
+		return st
+	})
+}
+
+// withCallSent returns a copy of st, which has a Call, with another Call.Sent.
+func withCallSent(st Stanza, sent time.Time) Stanza {
+	st.Details = new(*st.Details)
+	st.Details.Call = new(*st.Details.Call)
+	st.Details.Call.Sent = sent
+	return st
+}
+
+// shiftTimes adds d to the times Since and Due of n.
+func shiftTimes(n *Notification, d time.Duration) {
+	n.Since = n.Since.Add(d)
+	n.Due = n.Due.Add(d)
+}

@@ -1,0 +1,143 @@
+package push
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// This file tests the times that a host hands to an Engine whose clock differs
+// from the system clock.
+
+// skewedEngine is an Engine on which Juliet's phone has enabled push.
+type skewedEngine struct {
+	*Engine
+	t    *testing.T
+	sent chan Notification
+}
+
+var skewedPhone = SessionID{Account: testAccount, ID: "s1"}
+
+// eachSkew runs a test in virtual time with a right clock, after a suspension
+// or a step ahead, and after a step back.
+func eachSkew(t *testing.T, veto Vetoer, test func(*testing.T, *skewedEngine)) {
+	for _, skew := range []time.Duration{0, time.Hour, -time.Hour} {
+		run := func(t *testing.T) {
+			e := &skewedEngine{t: t, sent: make(chan Notification, 10)}
+			publish := func(_ context.Context, n *Notification) error {
+				e.sent <- *n
+				return nil
+			}
+			var err error
+			e.Engine, err = New(Config{
+				Host: "example.com", Publisher: PublisherFunc(publish), Veto: veto,
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer e.Close(t.Context())
+			e.wall = e.wall.Add(-skew)
+			e.raise(SessionOpen{Session: skewedPhone})
+			e.raise(PushEnable{Session: skewedPhone, Key: Key{Service: "push.example.net"}})
+			test(t, e)
+		}
+		t.Run(skew.String(), func(t *testing.T) { synctest.Test(t, run) })
+	}
+}
+
+func (e *skewedEngine) raise(ev Event) {
+	if _, err := e.Handle(e.t.Context(), ev); err != nil {
+		e.t.Fatal(err)
+	}
+}
+
+// delayingVeto delays each notification until the time that it returns.
+type delayingVeto func(*Notification) time.Time
+
+func (delayingVeto) VetoStanza(*Registration, Stanza) string { return "" }
+
+func (v delayingVeto) VetoPublish(_ context.Context, n *Notification) string {
+	n.NotBefore = v(n)
+	return ""
+}
+
+func TestNotBeforeWithSkew(t *testing.T) {
+	const delay = 10 * time.Second
+	var began time.Time
+	for name, veto := range map[string]delayingVeto{
+		"system clock": func(*Notification) time.Time { return began.Add(delay) },
+		"Since":        func(n *Notification) time.Time { return n.Since.Add(delay) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachSkew(t, veto, func(t *testing.T, e *skewedEngine) {
+				began = time.Now()
+				since := e.now()
+				e.raise(Offline{Account: testAccount, Stanza: Stanza{ID: "1", Class: ClassImportant}})
+				n := <-e.sent
+				expect(t, "the delay", time.Since(began), delay)
+				expect(t, "the change of Since", n.Since.Sub(since), 0)
+			})
+		})
+	}
+}
+
+// The accounts of a cluster do not use the clock of its Dispatcher.
+func TestNotBeforeWithSkewInCluster(t *testing.T) {
+	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
+		want := time.Now().Add(30 * time.Minute)
+		d, err := NewDispatcher(Config{
+			Host:      "example.com",
+			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
+			Veto:      delayingVeto(func(*Notification) time.Time { return want }),
+		}, struct{ Accounts }{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		d.wall = d.wall.Add(-skew)
+		reply := d.vetoPublish(t.Context(), &Notification{Account: testAccount})
+		expect(t, "NotBefore", reply.NotBefore, want)
+		d.Stop(t.Context())
+	}
+}
+
+func TestUntilWithSkew(t *testing.T) {
+	for name, event := range map[string]func(until time.Time) Event{
+		"HibernationStart": func(until time.Time) Event {
+			return HibernationStart{Session: skewedPhone, Until: until}
+		},
+		"SessionRestored": func(until time.Time) Event {
+			return SessionRestored{Session: skewedPhone, Hibernated: true, Until: until}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachSkew(t, nil, func(t *testing.T, e *skewedEngine) {
+				e.raise(event(time.Now().Add(10 * time.Minute)))
+				for _, want := range []int{1, 0} {
+					time.Sleep(9 * time.Minute)
+					status, err := e.Inspect(t.Context(), testAccount)
+					expect(t, "the error", err, nil)
+					expect(t, "the number of sessions", len(status.Sessions), want)
+				}
+			})
+		})
+	}
+}
+
+// A call rings for a minute. An older one is a missed call.
+func TestCallSentWithSkew(t *testing.T) {
+	for age, want := range map[time.Duration]Class{
+		10 * time.Second: ClassUrgent,
+		10 * time.Minute: ClassImportant,
+	} {
+		eachSkew(t, nil, func(t *testing.T, e *skewedEngine) {
+			sent := time.Now().Add(-age)
+			call := &Call{ID: "c1", Sent: sent}
+			e.raise(Offline{Account: testAccount, Stanza: Stanza{
+				ID: "1", Class: ClassUrgent, Content: ContentCall, Details: &Details{Call: call},
+			}})
+			expect(t, "the class", (<-e.sent).Class, want)
+			expect(t, "the host's Sent", call.Sent, sent)
+		})
+	}
+}
