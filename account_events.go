@@ -315,7 +315,8 @@ func (a *Account) needsContact(r *registration, st *Stanza, chat string) bool {
 		return false
 	}
 	filtersStrangers := r.Wishes != nil && r.Wishes.IgnoreUnknown
-	onlyForContacts := st.Content == ContentAttention || st.isAnnouncement(a.jid())
+	asksForAttention := st.Content == ContentAttention || st.Attention && a.policy.ChatInterval > 0
+	onlyForContacts := asksForAttention || st.isAnnouncement(a.jid())
 	if !filtersStrangers && !onlyForContacts {
 		return false
 	}

@@ -58,7 +58,8 @@
 // and push.Stanza.Archived. The fields "kind", "class" and "content" replace
 // the values that the XML gives, and "no_call" removes Details.Call. A Writer
 // needs them for a Stanza that a host has filled in by hand. The fields
-// "not_queued" and "no_content" set push.Stanza.NotQueued and NoContent.
+// "not_queued", "no_content" and "attention" set push.Stanza.NotQueued,
+// NoContent and Attention.
 //
 // Lines about a session can contain the session's account ("user"). This is
 // necessary if the trace does not contain the start of the session, or if

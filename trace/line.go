@@ -120,6 +120,8 @@ type stanza struct {
 	NoCall bool `json:"no_call,omitempty"`
 	// NoContent replaces Stanza.NoContent.
 	NoContent *bool `json:"no_content,omitempty"`
+	// Attention replaces Stanza.Attention.
+	Attention *bool `json:"attention,omitempty"`
 }
 
 // Policy is a push.Policy with a JSON form, which config lines contain. The

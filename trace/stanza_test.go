@@ -57,6 +57,7 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		`<confirm xmlns="http://jabber.org/protocol/http-auth" id="1"/><body>x</body>`,
 		`<subject>a</subject><body>b</body>`, `<subject>a</subject>`,
 		`<subject>a</subject><body>b</body><fallback xmlns="urn:xmpp:fallback:0" for="urn:xmpp:reactions:0"/>`,
+		`<attention xmlns="urn:xmpp:attention:0"/><encrypted xmlns="urn:xmpp:omemo:2"><payload/></encrypted><store xmlns="urn:xmpp:hints"/>`,
 		`<x xmlns="jabber:x:oob"><url>https://a</url></x>`,
 		`<received xmlns="urn:xmpp:receipts" id="m0"/>`,
 		`<displayed xmlns="urn:xmpp:chat-markers:0" id="m0"/>`,
