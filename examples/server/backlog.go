@@ -34,7 +34,7 @@ const (
 
 // A claim is the memory that a waiting stanza uses, and who has sent it.
 type claim struct {
-	sender string // bare JID
+	sender string // bare JID; see also Server.claim
 	// domain is "@" and the sender's domain, or empty for this server's domain.
 	// A component can invent any number of senders.
 	domain string
@@ -50,6 +50,13 @@ func (s *Server) claim(from string, st *element.Element) claim {
 		c.acct = s.owner(c.sender)
 	} else if domain != "" {
 		c.domain = "@" + domain
+	}
+	// The presences of a room's other occupants count as if they had their own
+	// sender and domain. In a crowded room, they would otherwise use up the
+	// share for its messages.
+	if c.domain != "" && isAboutOccupant(st) && !isAboutClient(st) {
+		c.sender += "/occupants"
+		c.domain += "/occupants"
 	}
 	return c
 }
