@@ -40,6 +40,7 @@ type pushHost struct {
 type pushEngine interface {
 	pushhost.Engine
 	Inspect(ctx context.Context, account string) (push.AccountStatus, error)
+	Policy() push.Policy
 	Services() []push.ServiceStatus
 }
 

@@ -50,11 +50,21 @@ func (x *session) enableSM(enable *element.Element) *element.Element {
 		x.sm.resumeID = newID()
 		enabled.Set("resume", "true")
 		enabled.Set("id", x.sm.resumeID)
-		enabled.Set("max", seconds(x.acct.srv.cfg.ResumeTimeout))
+		enabled.Set("max", seconds(x.acct.srv.longestResumption()))
 	}
 	x.push.ToClient(pushhost.XML(enabled.AppendAlone(nil)))
 	x.save()
 	return enabled
+}
+
+// longestResumption returns how long a hibernated session can last. Push can
+// keep it for Policy.MaxResume, and an alert then starts the normal timeout.
+//
+// The server announces this time even to a client that has not enabled push
+// yet. Smack does not try to resume a session after the announced time
+// (XMPPTCPConnection.isSmResumptionPossible).
+func (s *Server) longestResumption() time.Duration {
+	return s.push.engine.Policy().MaxResume + s.cfg.ResumeTimeout
 }
 
 // save writes the session to the database, if it uses stream management.

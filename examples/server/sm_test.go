@@ -91,6 +91,24 @@ func TestSessionLifetime(t *testing.T) {
 	})
 }
 
+// The attribute max covers the time for which push keeps a session.
+func TestAnnouncedResumption(t *testing.T) {
+	for maxResume, want := range map[time.Duration]string{0: "259800", time.Hour: "4200", -1: "600"} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorldWith(t, 1, push.Policy{MaxResume: maxResume})
+			login := w.login("juliet", "phone")
+			login.Resumable = false
+			phone, err := peer.Connect(pipe(w.srv.ServeClient), login)
+			w.ok(err)
+			enabled, err := phone.Exchange(w.ctx(), element.New(nsSM, "enable", "resume", "true"))
+			w.ok(err)
+			if got := enabled.Get("max"); got != want {
+				t.Errorf("with MaxResume %v, max is %s, want %s", maxResume, got, want)
+			}
+		})
+	}
+}
+
 // TestResumeRace resumes a session at different moments before and after a
 // waiting notification is due. At most one notification may be sent, and the
 // message must arrive exactly once.
