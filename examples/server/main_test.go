@@ -20,6 +20,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests the inspector, the recordings, and the program of the guide.
@@ -52,8 +53,15 @@ func told(to *[]string) *push.Observer {
 func (unclosed) Close() error { return nil }
 
 // TestInspector checks the pages of the inspector.
-func TestInspector(t *testing.T) {
-	told, stop := started(t, "-inspect", "127.0.0.1:0", "-user", "juliet:pw")
+func TestInspector(t *testing.T) { checkInspector(t) }
+
+func TestInspectorInCluster(t *testing.T) {
+	testenv.Long(t)
+	checkInspector(t, "-node", "a")
+}
+
+func checkInspector(t *testing.T, args ...string) {
+	told, stop := started(t, append(args, "-inspect", "127.0.0.1:0", "-user", "juliet:pw")...)
 	defer stop()
 	phone, err := peer.Connect(dialTCP(t, told["clients"]), peer.Login{
 		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true,
