@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -164,6 +165,42 @@ func TestPreferences(t *testing.T) {
 		}
 		for _, c := range []*peer.Client{juliet, romeo, nurse} {
 			c.Close()
+		}
+	})
+}
+
+// FuzzParseFilter checks that the database accepts each filter, and that no
+// filter selects a message of another account.
+func FuzzParseFilter(f *testing.F) {
+	f.Add("", "", "")
+	f.Add("romeo@localhost/a'b", "2000-01-01T00:00:00Z", "9999-12-31T23:59:59.999-23:59")
+	f.Add("juliet@localhost/' OR 1 --", "", "")
+	f.Add("@", "yesterday", "0000-01-01T00:00:00Z")
+	s, err := NewServer(Config{Domain: "localhost", Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		f.Fatal(err)
+	}
+	defer s.Close(f.Context())
+	w := &world{t: f, srv: s}
+	w.ok(s.AddAccount("juliet", "pw"))
+	w.ok(s.AddAccount("romeo", "pw"))
+	for _, resource := range []string{"a'b", "' OR 1 --"} {
+		w.store("romeo", "romeo@localhost/"+resource, "juliet@localhost/"+resource, "secret")
+	}
+	w.ok(w.srv.db.Settle())
+	juliet := w.srv.accountNamed("juliet")
+	f.Fuzz(func(t *testing.T, with, start, end string) {
+		form := element.New(element.NSForm, "x")
+		for name, value := range map[string]string{"with": with, "start": start, "end": end} {
+			field := element.New(element.NSForm, "field", "var", name)
+			form.Add(field.Add(element.New(element.NSForm, "value").Add(value)))
+		}
+		filter, ok := juliet.parseFilter(form)
+		if !ok {
+			return
+		}
+		if n, err := juliet.aggregate("count(*)", filter); n != 0 || err != nil {
+			t.Errorf("the filter %v selects %d messages, with the error %v", filter, n, err)
 		}
 	})
 }
