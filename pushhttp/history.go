@@ -32,7 +32,7 @@ type HistoryConfig struct {
 	//
 	// A line uses about 0.3 kB of memory. A larger event, such as one with a
 	// queue of stanzas, takes as many lines as it needs. The default uses about
-	// 30 MB, and never more than 100 MB.
+	// 34 MB, and never more than 100 MB.
 	Lines int
 	// PerAccount limits the lines of one account, so that a busy account does
 	// not displace the history of others. If zero, the default of 10,000 is
