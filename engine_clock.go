@@ -1,8 +1,12 @@
 package push
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
-// This file contains the Engine's clock, and converts the host's times to it.
+// This file contains the Engine's clock, and converts times between it and the
+// system clock.
 
 // The method now returns the current time. The result never goes back, even if
 // the system clock does. Nor does it jump ahead, because one wrong step of the
@@ -63,8 +67,27 @@ func withCallSent(st Stanza, sent time.Time) Stanza {
 	return st
 }
 
-// shiftTimes adds d to the times Since and Due of n.
+// accountSkew returns how far the system clock is ahead of the times in a
+// Notification. The accounts of a cluster use a system clock themselves.
+func (d *Dispatcher) accountSkew() time.Duration {
+	if d.engine == nil {
+		return 0
+	}
+	return d.skew()
+}
+
+// shiftTimes adds d to n.Since, n.Due and the times of the calls in n.
 func shiftTimes(n *Notification, d time.Duration) {
+	if d == 0 {
+		return
+	}
 	n.Since = n.Since.Add(d)
 	n.Due = n.Due.Add(d)
+	n.Carried = slices.Clone(n.Carried)
+	for i := range n.Carried {
+		st := &n.Carried[i].Stanza
+		if c := st.call(); c != nil && !c.Sent.IsZero() {
+			*st = withCallSent(*st, c.Sent.Add(d))
+		}
+	}
 }

@@ -32,6 +32,7 @@ func eachSkew(t *testing.T, veto Vetoer, test func(*testing.T, *skewedEngine)) {
 			var err error
 			e.Engine, err = New(Config{
 				Host: "example.com", Publisher: PublisherFunc(publish), Veto: veto,
+				Policy: Policy{CarryStanzas: true},
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -72,11 +73,10 @@ func TestNotBeforeWithSkew(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			eachSkew(t, veto, func(t *testing.T, e *skewedEngine) {
 				began = time.Now()
-				since := e.now()
 				e.raise(Offline{Account: testAccount, Stanza: Stanza{ID: "1", Class: ClassImportant}})
 				n := <-e.sent
 				expect(t, "the delay", time.Since(began), delay)
-				expect(t, "the change of Since", n.Since.Sub(since), 0)
+				expect(t, "the error of Since", n.Since.Sub(began), 0)
 			})
 		})
 	}
@@ -136,7 +136,9 @@ func TestCallSentWithSkew(t *testing.T) {
 			e.raise(Offline{Account: testAccount, Stanza: Stanza{
 				ID: "1", Class: ClassUrgent, Content: ContentCall, Details: &Details{Call: call},
 			}})
-			expect(t, "the class", (<-e.sent).Class, want)
+			n := <-e.sent
+			expect(t, "the class", n.Class, want)
+			expect(t, "the error of Sent", n.Carried[0].Stanza.Details.Call.Sent.Sub(sent), 0)
 			expect(t, "the host's Sent", call.Sent, sent)
 		})
 	}
