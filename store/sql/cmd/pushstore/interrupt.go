@@ -23,13 +23,19 @@ var (
 	errAbandoned = errors.New("interrupted; the database is intact, " +
 		"but the command may have done only a part of its work")
 	errNothingChanged = errors.New("interrupted; nothing was changed")
+	// An interrupt during COMMIT leaves open whether that has succeeded.
+	errAllOrNothing = errors.New("interrupted; the command has done all of its work or none, " +
+		"and it is safe to repeat it")
 )
 
 // interruptError returns the error for a task that has ended because of an
 // interrupt. Its own error would only name the call that has noticed that.
 func interruptError(t task) error {
-	if t.onlyReads || t.isAtomic {
+	switch {
+	case t.onlyReads:
 		return errNothingChanged
+	case t.isAtomic:
+		return errAllOrNothing
 	}
 	return errAbandoned
 }

@@ -95,7 +95,7 @@ func TestInterruptSaysWhatHappened(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	c := &cli{stdout: interruptingWriter(interrupt), stderr: io.Discard}
 	err := c.run(ctx, []string{"import", "-write", "push.csv"})
-	assert.EqualError(t, err, "interrupted; nothing was changed")
+	assert.ErrorContains(t, err, "all of its work or none")
 	assert.Empty(t, must(t, "list"))
 
 	for args, want := range map[string]string{

@@ -42,7 +42,7 @@ type task struct {
 	indexesTokens bool
 	// onlyReads is set if the task does not change the database.
 	onlyReads bool
-	// isAtomic is set if the task changes nothing when it returns early.
+	// isAtomic is set if the task makes its changes in one transaction.
 	isAtomic bool
 	// announces is set if servers have to be notified afterwards.
 	announces bool
