@@ -1,5 +1,5 @@
 # This file contains alerting rules for the metrics of pushprometheus. The rules work with any scrape
-# interval up to a minute.
+# interval up to a minute. They need the function last_over_time.
 #
 # The rules consider how many users are affected, so a single lost device does not wake anybody. Many rules
 # use two time windows. The long window shows how many operations failed. The short window shows whether
@@ -57,15 +57,20 @@ groups:
         expr: |
           push:service_waiting_accounts:sum{service!="other"} >= 3
           and push:service_broken:max > 0 and push:service_oldest_waiting_seconds:max > 60
-        for: 2m
+        for: 3m # longer than the users of a stopped node count beside those of its successor
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.service }} is not reached or does not answer, and {{ $value | printf "%.0f" }} users are waiting'
           description: Their notifications are kept and tried again, those of calls for a minute. The inspector’s page of the push service shows the cause.
           runbook_url: https://github.com/xmpp-push/push/blob/main/docs/runbook.md#pushservicenotanswering
       - alert: PushServiceRefusesEverything
+        # Only current values start the alert, because the users of a stopped node would count twice.
         expr: |
           push:service_refused_accounts:sum{service!="other"} >= 3
+          and on (service) (
+            sum by (service) (label_replace(push_service_refused_accounts, "service", "$1", "exported_service", "(.+)")) >= 3
+            or ALERTS{alertname="PushServiceRefusesEverything"}
+          )
           unless sum by (service) (push:replies:rate5m{outcome="accepted"}) > 0
         labels: {severity: critical}
         annotations:
@@ -256,7 +261,7 @@ groups:
           runbook_url: https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#pushclusterunsteady
       - alert: PushClusterBehind
         expr: min by (instance) (last_over_time(push_cluster_behind[150s])) > 0
-        for: 3m # longer than the last value of a stopped node counts
+        for: 4m # a node can be behind for 40 seconds, and the last value of a stopped node counts for 150
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} does not know which users have devices'

@@ -311,3 +311,14 @@ tests:
       - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushClusterBehind",alertstate="firing"}[10m])'}
       - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushClusterLagging",alertstate="firing"}[10m])'}
       - {eval_time: 10m, expr: 'count_over_time(ALERTS{alertname="PushClusterCopyLate",alertstate="firing"}[10m])'}
+  - name: a node stops, and its two users wait on its successor
+    interval: 15s
+    input_series:
+      - {series: 'push_service_waiting_accounts{service="s",instance="a"}', values: '2x39 stale'}
+      - {series: 'push_service_waiting_accounts{service="s",instance="b"}', values: '0x39 2x40'}
+      - {series: 'push_service_refused_accounts{service="s",instance="a"}', values: '2x39 stale'}
+      - {series: 'push_service_refused_accounts{service="s",instance="b"}', values: '0x39 2x40'}
+      - {series: 'push_service_broken{service="s",instance="b"}', values: '1x80'}
+      - {series: 'push_service_oldest_waiting_seconds{service="s",instance="b"}', values: '300x80'}
+    promql_expr_test:
+      - {eval_time: 20m, expr: 'count_over_time(ALERTS{severity="critical",alertstate="firing"}[20m])'}
