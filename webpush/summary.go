@@ -76,8 +76,12 @@ const maxBody = 1000
 // summaries returns a message for each chat and each call in n. Calls come
 // first and their ends next, so that they neither wait for texts nor fail with
 // them.
+//
+// If a new call interrupts the publish, the request that is on its way is
+// repeated later, although the push service may have accepted it.
 func summaries(n *push.Notification) []message {
-	if len(n.Carried) == 0 {
+	isOneStanza := len(n.Carried) == 1 && n.Count <= 1 && !n.CallEnd
+	if len(n.Carried) == 0 || isOneStanza {
 		return []message{summarize(n)}
 	}
 	var calls, ends, texts []message
@@ -106,6 +110,9 @@ type banner struct {
 // bannerOf returns the banner that shows st, a stanza of the given account.
 func bannerOf(st *push.Stanza, account string) banner {
 	if !startsCall(st) && !isMissedCall(st) && st.Content != push.ContentCallEnd {
+		if st.Details != nil && st.Details.Private {
+			return banner{chat: st.From} // each occupant of the room has a chat
+		}
 		// As in summary.From, an invitation that a room passes on belongs to
 		// the room.
 		return banner{chat: addr.Bare(st.From)}
@@ -118,15 +125,14 @@ func bannerOf(st *push.Stanza, account string) banner {
 }
 
 // splitByBanner returns a part of n for each banner that shows some of
-// n.Carried.
+// n.Carried. The part with the newest stanza is the last.
 func splitByBanner(n *push.Notification) []push.Notification {
 	var banners []banner
 	carried := make(map[banner][]push.Carried)
 	for _, c := range n.Carried {
 		b := bannerOf(&c.Stanza, n.Account)
-		if carried[b] == nil {
-			banners = append(banners, b)
-		}
+		banners = slices.DeleteFunc(banners, func(other banner) bool { return other == b })
+		banners = append(banners, b)
 		carried[b] = append(carried[b], c)
 	}
 	var parts []push.Notification
@@ -146,7 +152,7 @@ func splitByBanner(n *push.Notification) []push.Notification {
 func partWith(n *push.Notification, carried []push.Carried) push.Notification {
 	part := *n
 	part.Carried = carried
-	part.Class = highestClass(carried)
+	part.Class = min(n.Class, highestClass(carried)) // a Vetoer can lower n.Class
 	// If n has other stanzas too, n.Body can be the text of another sender.
 	if len(carried) < max(n.Count, len(n.Carried)) {
 		part.Body = probe.StandIn(n)

@@ -125,7 +125,7 @@ func (c *webClient) shownAfter(d time.Duration) (shown []string) {
 // TestSummaryForEachChat lets three chats and a call wait together. Each is
 // shown once, whichever request fails.
 func TestSummaryForEachChat(t *testing.T) {
-	all := []string{"paris: Incoming call", "tybalt: Draw", "paris: Thursday", "friar: Come"}
+	all := []string{"paris: Incoming call", "paris: Thursday", "tybalt: Draw", "friar: Come"}
 	for name, refusals := range map[string][]int{
 		"no failure":        nil,
 		"the call fails":    {502},
@@ -175,6 +175,54 @@ func TestMissedCallKeepsItsBanner(t *testing.T) {
 		missed := c.acceptedAfter(0)[0]
 		assert.Equal(t, "call1", summaryOf(t, c.device, missed)["call"])
 		assert.Empty(t, missed.Get("Topic"))
+	})
+}
+
+func TestMissedCallOutlastsTexts(t *testing.T) {
+	withWebClient(t, push.Policy{}, func(t *testing.T, c *webClient) {
+		c.serviceFails()
+		c.hears("paris", propose)
+		c.hears("paris", retract)
+		for range 8 {
+			c.hears("paris", "<body>Call me</body>")
+		}
+		c.serviceAnswers()
+		assert.Equal(t, []string{"paris: Missed call", "paris: Call me"}, c.shownAfter(time.Hour))
+	})
+}
+
+func TestPrivateChatsOfRoomHaveOwnTopics(t *testing.T) {
+	withWebClient(t, push.Policy{}, func(t *testing.T, c *webClient) {
+		const private = `<body>Hi</body><x xmlns="http://jabber.org/protocol/muc#user"/>`
+		c.serviceFails()
+		c.archive(messageFrom("feast@rooms.example/romeo", "chat", private))
+		c.archive(messageFrom("feast@rooms.example/tybalt", "chat", private))
+		c.serviceAnswers()
+		got := c.acceptedAfter(time.Hour)
+		require.Len(t, got, 2)
+		assert.NotEqual(t, got[0].Get("Topic"), got[1].Get("Topic"))
+	})
+}
+
+// A Vetoer can lower the class of a notification. A host that makes one by hand
+// may not set the class of its stanza.
+func TestClassOfNotificationDecides(t *testing.T) {
+	withWebClient(t, push.Policy{}, func(t *testing.T, c *webClient) {
+		status, err := c.engine.Inspect(t.Context(), phone.Account)
+		require.NoError(t, err)
+		r := status.Registrations[0]
+		n := push.Notification{Account: r.Account, Key: r.Key, Options: r.Options, Wishes: r.Wishes}
+		text := push.Carried{Stanza: push.Stanza{From: romeo, Body: "Soft!"}}
+
+		n.Class = push.ClassImportant
+		n.Carried = []push.Carried{text}
+		require.NoError(t, c.publisher.Publish(t.Context(), &n))
+
+		n.Class = push.ClassPlain
+		text.Stanza.Class = push.ClassImportant
+		n.Carried = []push.Carried{text, text}
+		require.NoError(t, c.publisher.Publish(t.Context(), &n))
+		assert.Equal(t, []string{"romeo: Soft!"}, c.shownAfter(0))
 	})
 }
 
