@@ -221,7 +221,8 @@ type Revival struct {
 	// empty, all conditions are selected.
 	Cause string
 	// Since is when the fault began. Registrations that were disabled before
-	// are not selected. If zero, there is no such limit.
+	// are not selected. If zero, there is no such limit. Since is compared with
+	// stored times, which are by the Engine's clock; see [Engine].
 	Since time.Time
 }
 

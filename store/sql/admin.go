@@ -30,6 +30,8 @@ type Filter struct {
 	// An import counts as use too. So Before spares a registration without a
 	// successful publish if it was enabled between the oldest and the newest
 	// registration that were imported after this time.
+	//
+	// The stored times are by the Engine's clock, which push.Engine describes.
 	Before time.Time
 	// Disabled selects disabled registrations only.
 	Disabled bool
