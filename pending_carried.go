@@ -83,7 +83,7 @@ func keepRankOf(st *Stanza, later []*carriedStanza) keepRank {
 		if o.Class != st.Class || addr.Bare(o.From) != addr.Bare(st.From) {
 			continue
 		}
-		if st.hasCall() && !o.hasCall() { // a text does not replace a missed call
+		if st.call() != nil && o.call() == nil { // a text does not replace a missed call
 			continue
 		}
 		senderFollows = senderFollows || o.sender() == st.sender()
@@ -111,9 +111,6 @@ func keepRankOf(st *Stanza, later []*carriedStanza) keepRank {
 	}
 	return rankLastInChat
 }
-
-// hasCall reports whether st is a call, its end, or a missed call.
-func (st *Stanza) hasCall() bool { return st.Details != nil && st.Details.Call != nil }
 
 // contentWanted adds the content of a stanza to b.carried, if the client has
 // asked for such content. in.wishes must not be nil.

@@ -577,7 +577,8 @@ func embedsHolders(s push.Store) bool {
 	}
 	finder := reflect.TypeFor[holderFinder]()
 	return slices.ContainsFunc(reflect.VisibleFields(v.Type()), func(f reflect.StructField) bool {
-		return f.Anonymous && (f.Type.Implements(finder) || reflect.PointerTo(f.Type).Implements(finder))
+		hasMethod := f.Type.Implements(finder) || reflect.PointerTo(f.Type).Implements(finder)
+		return f.Anonymous && hasMethod
 	})
 }
 
