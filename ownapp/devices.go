@@ -92,8 +92,8 @@ func (d *Devices) Unregister(ctx context.Context, account, device string) error 
 		return err
 	}
 	// If the Store is down, the Engine can still silence the device.
-	keys, err := d.keysOf(ctx, user, "")
-	return errors.Join(err, d.remove(ctx, user.account, keys...))
+	all, err := d.list(ctx, user.account)
+	return errors.Join(err, d.remove(ctx, user.account, d.keysOf(all, user, "")...))
 }
 
 // A login is a user on one of her devices.
@@ -146,11 +146,12 @@ func (d *Devices) register(ctx context.Context, user login, t Tokens, confirm co
 
 	// Old tokens go first, or the limit on registrations could remove another
 	// device.
-	keys, err := d.keysOf(ctx, user, t.VoIP)
+	all, err := d.list(ctx, user.account)
 	if err != nil {
 		return err
 	}
-	wasKnown := slices.Contains(keys, t.key())
+	wasKnown := slices.ContainsFunc(all, func(r push.Registration) bool { return r.Key == t.key() })
+	keys := d.keysOf(all, user, t.VoIP)
 	old := slices.DeleteFunc(keys, func(k push.Key) bool { return k == t.key() })
 	if err := d.remove(ctx, user.account, old...); err != nil {
 		return err
@@ -166,7 +167,7 @@ func (d *Devices) register(ctx context.Context, user login, t Tokens, confirm co
 }
 
 // enable registers t. Host.SignOut may have come just before, so enable removes
-// t again if confirm fails. wasKnown says whether the device has had t.Token.
+// t again if confirm fails. wasKnown says whether the account had t.Token.
 func (d *Devices) enable(
 	ctx context.Context, user login, t Tokens, wasKnown bool, confirm confirmFunc,
 ) error {
@@ -182,18 +183,20 @@ func (d *Devices) enable(
 	if err == nil && slices.ContainsFunc(decision.Changes, isRenewal) {
 		return nil // SignOut would have removed the earlier registration
 	}
-	// An event that has failed can still take effect, after a later request has
-	// found nothing to remove. The Engine makes this removal after that event.
-	if err != nil && !wasKnown {
-		return errors.Join(err, d.remove(ctx, user.account, t.key()))
-	}
+	// Even an event that has failed can take effect.
 	confirmCtx, cancel := stepContext(ctx)
 	defer cancel()
 	doubt := confirm(confirmCtx)
+	if doubt == nil && !wasKnown && errors.Is(err, context.DeadlineExceeded) {
+		// The write can come after a later request has found nothing to remove.
+		// The Engine makes this removal after that write. If the app repeats
+		// its request at another process meanwhile, it loses that token too.
+		return errors.Join(err, d.remove(ctx, user.account, t.key()))
+	}
 	if doubt == nil {
 		return err
 	}
-	if err != nil && !errors.Is(doubt, errUnknownUser) {
+	if err != nil && wasKnown && !errors.Is(doubt, errUnknownUser) {
 		return err // an outage must not cost a device its working token
 	}
 	if err := d.remove(ctx, user.account, t.key()); err != nil {
@@ -230,12 +233,8 @@ func (d *Devices) removeFromOthers(ctx context.Context, owner string, token push
 
 // keysOf returns the keys of a device's registrations at the apps. They include
 // those with the given VoIP token, because an app that is installed again can
-// keep that token and get a new ID. After an error, keys can be missing.
-func (d *Devices) keysOf(ctx context.Context, user login, voip string) ([]push.Key, error) {
-	all, err := d.list(ctx, user.account)
-	if err != nil {
-		err = fmt.Errorf("ownapp: cannot read the registrations: %w", err)
-	}
+// keep that token and get a new ID.
+func (d *Devices) keysOf(all []push.Registration, user login, voip string) []push.Key {
 	var keys []push.Key
 	for _, r := range all {
 		isSame := user.owns(r) || voip != "" && voipToken(r.Options) == voip
@@ -244,7 +243,7 @@ func (d *Devices) keysOf(ctx context.Context, user login, voip string) ([]push.K
 			keys = append(keys, r.Key)
 		}
 	}
-	return keys, err
+	return keys
 }
 
 // list returns the registrations of an account. It prefers the Store, because
@@ -260,8 +259,9 @@ func (d *Devices) list(ctx context.Context, account string) ([]push.Registration
 	all, err := d.store.List(hostcall.Uncached(listCtx), account)
 	if err != nil {
 		all, _ = d.listInEngine(ctx, account)
+		return all, fmt.Errorf("ownapp: cannot read the registrations: %w", err)
 	}
-	return all, err
+	return all, nil
 }
 
 // listInEngine returns the registrations that the Engine has for an account.
@@ -270,7 +270,7 @@ func (d *Devices) listInEngine(ctx context.Context, account string) ([]push.Regi
 	defer cancel()
 	status, err := d.inspect(ctx, account)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("ownapp: cannot read the registrations: %w", err)
 	}
 	var all []push.Registration
 	for _, r := range status.Registrations {

@@ -446,6 +446,17 @@ func TestLateWriteLeavesNoToken(t *testing.T) {
 	}
 }
 
+// The token is stored under another ID, and the new request times out.
+func TestLateWriteKeepsKnownToken(t *testing.T) {
+	withTokens(t, func(t *testing.T, w *tokenWorld) {
+		w.store.delay.Store(int64(100 * time.Second))
+		user := login{account: juliet, device: "another ID"}
+		assert.Equal(t, 503, w.request(user, "PUT", tokensBody(serviceAPNs, iPhoneToken, "")).Code)
+		w.expect(time.Hour)
+		assert.Equal(t, []string{iPhoneToken}, w.tokensOf(juliet))
+	})
+}
+
 func TestAppIsInstalledAgain(t *testing.T) {
 	withTokens(t, func(t *testing.T, w *tokenWorld) {
 		w.put(login{account: juliet, device: "another ID"}, "dd04", iPhoneVoIP)
