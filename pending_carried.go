@@ -63,6 +63,7 @@ const (
 	rankOlderOccupant                 // its occupant has written again
 	rankOlderInRoom                   // keptOccupants others have written since
 	rankOlderInChat                   // its sender has written again
+	rankMissedCall                    // a missed call whose caller has written again
 	rankLastPlain                     // it does not alert the user
 	rankLastInRoom
 	rankLastInChat
@@ -83,9 +84,6 @@ func keepRankOf(st *Stanza, later []*carriedStanza) keepRank {
 		if o.Class != st.Class || addr.Bare(o.From) != addr.Bare(st.From) {
 			continue
 		}
-		if st.call() != nil && o.call() == nil { // a text does not replace a missed call
-			continue
-		}
 		senderFollows = senderFollows || o.sender() == st.sender()
 		if o.Type == st.Type {
 			laterInRoom++
@@ -102,6 +100,8 @@ func keepRankOf(st *Stanza, later []*carriedStanza) keepRank {
 		return rankOlderOccupant
 	case inRoom && laterInRoom >= keptOccupants:
 		return rankOlderInRoom
+	case senderFollows && st.Class == ClassImportant && st.call() != nil:
+		return rankMissedCall
 	case senderFollows:
 		return rankOlderInChat
 	case st.Class == ClassPlain && st.Content != ContentCallEnd:
