@@ -47,6 +47,7 @@ func (h *hostCode) withOwnTimes(ev Event) Event {
 	case HibernationStart:
 		e.Until = h.onOwnClock(e.Until)
 		ev = e
+	default: // the other events have times only in their calls
 	}
 	if !isCallEvent(ev) {
 		return ev

@@ -162,8 +162,8 @@ func (s *Session) sendText(text []byte) error {
 }
 
 // flushSender queues what waits in the encoder of Sender's stream. Its method
-// Encode leaves an xmlstream.WriterTo there. With mellium alone, the next answer
-// of a handler takes that along.
+// Encode leaves an xmlstream.WriterTo there. With mellium alone, the next
+// answer of a handler takes that along.
 func (s *Session) flushSender() {
 	if c := s.sender.Load(); c != nil {
 		c.stream.TokenWriter().Close()

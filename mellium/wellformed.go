@@ -50,10 +50,12 @@ func isValidName(name xml.Name) bool {
 	return err == nil
 }
 
-// withoutReserved removes the descendants of e that have the prefix "xml". They
-// are well-formed and have no meaning, and package xml writes them wrongly.
+// isReserved reports whether an element has the prefix "xml". Such an element
+// is well-formed but has no meaning, and package xml writes it wrongly.
+func isReserved(start xml.StartElement) bool { return start.Name.Space == nsXML }
+
+// withoutReserved removes the reserved descendants of e.
 func withoutReserved(e pushhost.Tokens) pushhost.Tokens {
-	isReserved := func(start xml.StartElement) bool { return start.Name.Space == nsXML }
 	found := slices.ContainsFunc(e[1:], func(t xml.Token) bool {
 		start, ok := t.(xml.StartElement)
 		return ok && isReserved(start)

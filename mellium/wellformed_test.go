@@ -39,6 +39,8 @@ func TestReadRefusesWhatEndsTheRecipientsStream(t *testing.T) {
 		_, err := mellium.Read(tokens(`<message>`+child+`</message>`).TokenReader(), nil)
 		assert.ErrorIs(t, err, stream.NotWellFormed, "%.60s", child)
 	}
+	_, err := mellium.Read(tokens(`<xml:message/>`).TokenReader(), nil)
+	assert.ErrorIs(t, err, stream.NotWellFormed)
 }
 
 // The last two children are what package xml writes for decoded tokens.

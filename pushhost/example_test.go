@@ -81,8 +81,8 @@ func chatMessage(id string) pushhost.XML {
 		type="chat" id="` + id + `"><body>Hi</body></message>`)
 }
 
-// With stream management (XEP-0198), a phone rings only for the messages that it
-// has not acknowledged.
+// With stream management (XEP-0198), a phone rings only for the messages that
+// it has not acknowledged.
 func Example_streamManagement() {
 	host := start(nil)
 	defer stop(host)

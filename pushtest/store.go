@@ -563,7 +563,7 @@ func (t *storeTest) wantHolders(k push.Key, names ...string) {
 	}
 	problem := fmt.Sprintf("Holders of %s: got %q, want %q", describeKey(k), got, want)
 	if embedsHolders(t.Store) {
-		t.Skip(problem + "; replace the inherited method before you use package ownapp")
+		t.Skip(problem + "; the method may be inherited, but package ownapp needs a correct one")
 	}
 	t.Error(problem)
 }

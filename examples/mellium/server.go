@@ -149,8 +149,8 @@ func (s *server) keepAlive(ctx context.Context, c *mellium.Session, heard *atomi
 			return
 		case <-time.After(s.pingEvery):
 		}
-		// On a slow link, the ping can wait behind other stanzas. So any element
-		// of the client counts as an answer.
+		// On a slow link, the ping can wait behind other stanzas. So any
+		// element of the client counts as an answer.
 		heard.Store(false)
 		limited, cancel := context.WithTimeout(ctx, pingTimeout)
 		ping.Send(limited, c.Sender(), c.JID)
