@@ -14,15 +14,21 @@ import (
 func (h *hostCode) now() time.Time { return h.wall.Add(time.Since(h.start)) }
 
 // skew returns how far the system clock is ahead of the Engine's clock. The two
-// differ after the system clock was set, or the machine was suspended. A
-// difference of less than a second counts as none.
+// differ after the system clock was set, or the machine was suspended. The
+// result ignores changes of less than a second, so that the converted times of
+// a notification are the same in each try.
 func (h *hostCode) skew() time.Duration {
 	system := time.Now()
 	own := h.wall.Add(system.Sub(h.start))
 	skew := system.Sub(own)
-	if skew.Abs() < time.Second {
-		return 0
+	last := time.Duration(h.lastSkew.Load())
+	if (skew - last).Abs() < time.Second {
+		return last
 	}
+	if skew.Abs() < time.Second {
+		skew = 0
+	}
+	h.lastSkew.Store(int64(skew))
 	return skew
 }
 

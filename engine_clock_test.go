@@ -143,3 +143,16 @@ func TestCallSentWithSkew(t *testing.T) {
 		})
 	}
 }
+
+// In real time, each reading of the two clocks differs by some nanoseconds.
+func TestSkewIsStable(t *testing.T) {
+	var h hostCode
+	h.start = time.Now()
+	h.wall = h.start.Round(0).Add(-time.Hour)
+	first := h.skew()
+	for range 1000 {
+		if got := h.skew(); got != first {
+			t.Fatalf("skew() = %v, and earlier %v", got, first)
+		}
+	}
+}

@@ -30,6 +30,7 @@ type hostCode struct {
 	usedQueues []*hostcall.Queue
 	strict     *strictChecker  // nil unless Config.Strict is set
 	warnings   summary.Limiter // for repeated failures
+	lastSkew   atomic.Int64    // the latest result of the method skew
 	// loggedSlips says which elements of slips the Logger has received.
 	loggedSlips [len(slips)]atomic.Bool
 	// reportsDecisions is set if an Observer or the Logger receives Decisions.

@@ -12,7 +12,8 @@ import (
 // This file contains the Policy of a running Engine.
 
 // Policy returns the policy with all defaults filled in. Settings that are
-// turned off are zero.
+// turned off are zero. The result also remembers the values that other settings
+// override, so change it with [Policy.Set], and compare its [Policy.Settings].
 func (e *Engine) Policy() Policy { return *e.policy.Load().resolve() }
 
 // SetPolicy replaces the whole policy of a running Engine. Sessions and pending

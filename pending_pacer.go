@@ -700,12 +700,14 @@ func (a *Account) currentGrace(r *registration) time.Duration {
 	if grace == r.pace.grace || !usesPush2(r.Wishes) {
 		return grace
 	}
+	shortest := r.pace.grace // the client may have lengthened all its periods
 	for _, m := range r.Wishes.Push2.Matches {
+		shortest = min(shortest, m.Grace)
 		if m.Grace <= r.pace.grace { // a longer one was not for these stanzas
 			grace = max(grace, m.Grace)
 		}
 	}
-	return grace
+	return max(grace, shortest)
 }
 
 // whyQuiet returns the Verdict's Detail for a result of Account.quietUntil.

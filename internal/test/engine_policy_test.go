@@ -471,3 +471,28 @@ func BenchmarkSetPolicy(b *testing.B) {
 		require.NoError(b, e.SetPolicy(p))
 	}
 }
+
+// A client enables Push 2.0 again, with a longer grace period.
+func TestLongerWishKeepsGrace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pub := new(double.Publisher)
+		e := newEngine(t, Config{Publisher: pub})
+		defer e.Close(t.Context())
+		enable := func(grace time.Duration) Event {
+			push2 := &wishes.Push2{
+				Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Grace: grace}},
+			}
+			return PushEnable{
+				Session: SessionID{Account: juliet}, Wishes: &wishes.Wishes{Push2: push2},
+				Key: Key{Service: phone.Service, Node: "urn:xmpp:push2:0#phone"},
+			}
+		}
+		desk := SessionID{Account: juliet, ID: "desk"}
+		handle(t, e, enable(5*time.Minute), SessionOpen{Session: desk}, SessionActive{Session: desk},
+			ArchiveAdded{Account: juliet, Stanza: message("1")}, enable(10*time.Minute))
+		pass(time.Minute)
+		assert.Empty(t, pub.Published())
+		pass(10 * time.Minute)
+		assert.Len(t, pub.Published(), 1)
+	})
+}
