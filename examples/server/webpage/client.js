@@ -74,8 +74,7 @@ class Client {
         el('error', { xmlns: 'jabber:client', type: 'cancel' }, el('service-unavailable', { xmlns: 'urn:ietf:params:xml:ns:xmpp-stanzas' }))));
     } else if (e.localName === 'message') {
       const body = [...e.children].find(c => c.localName === 'body');
-      const delayed = [...e.children].some(c => c.namespaceURI === 'urn:xmpp:delay');
-      if (body) this.onMessage((e.getAttribute('from') ?? '').split('/')[0], body.textContent, delayed);
+      if (body) this.onMessage((e.getAttribute('from') ?? '').split('/')[0], body.textContent);
     }
   }
 
@@ -113,10 +112,11 @@ const pushed = [];
 const summarises = ({ body }, text) => body === text || body.endsWith('…') && text.startsWith(body.slice(0, -1));
 
 // After the login, the server delivers the messages that it has stored offline. Each
-// replaces its notification in the list.
-const client = new Client((from, text, delayed) => {
+// replaces its notification in the list. A recent one has no <delay/>, so only its sender
+// and its text identify it.
+const client = new Client((from, text) => {
   const i = pushed.findIndex(m => m.from === from && summarises(m, text));
-  if (delayed && i >= 0) pushed.splice(i, 1)[0].item.remove();
+  if (i >= 0) pushed.splice(i, 1)[0].item.remove();
   show(from, text);
 });
 
