@@ -62,9 +62,10 @@ func TestOutdatedNode(t *testing.T) {
 	awaitLaterVersion(t, f.procs[:2])
 	time.Sleep(500 * time.Millisecond) // so that some of it is in the log
 	last.signal(syscall.SIGCONT)
-	require.Eventually(t, func() bool {
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		st, err := last.status()
-		return err == nil && st.Outdated
+		require.NoError(c, err)
+		assert.True(c, st.Outdated, "it sees the nodes %v, and misses %v", st.Nodes, st.Missing)
 	}, time.Minute, 50*time.Millisecond, "the old node does not report that it is outdated")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	h, err := last.handle(ctx, push.Ping{Account: userAccount(0)})
