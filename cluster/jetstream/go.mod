@@ -8,7 +8,7 @@ require (
 	github.com/nats-io/nats.go v1.56.0
 	github.com/nats-io/nkeys v0.4.18
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261231003653-f5eeeb5dcd24
+	github.com/xmpp-push/push v0.0.0-20261231055506-dede146515be
 )
 
 require (

@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261231003653-f5eeeb5dcd24
+	github.com/xmpp-push/push v0.0.0-20261231055506-dede146515be
 	golang.org/x/text v0.45.0
 	mellium.im/xmpp v0.23.0
 	modernc.org/sqlite v1.64.0
