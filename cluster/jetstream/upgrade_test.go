@@ -24,7 +24,7 @@ import (
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
-	old := programOf(t, cmp.Or(os.Getenv("PUSH_CLUSTER_OLD"), "90546a44"))
+	old := programOf(t, cmp.Or(os.Getenv("PUSH_CLUSTER_OLD"), "1c050b41"))
 	for _, p := range f.procs {
 		p.cfg.Program = old
 	}
