@@ -59,10 +59,13 @@ func TestLineEnds(t *testing.T) {
 // must be refused before they need much memory.
 func TestGrowth(t *testing.T) {
 	long := strings.Repeat("n", 50_000)
+	small := "<a xmlns:n='" + long[:2000] + "'>"
 	for what, in := range map[string]string{
 		"namespace of elements":   "<a xmlns:n='" + long + "'>" + strings.Repeat("<n:b/>", 5000) + "</a>",
 		"namespace of attributes": "<a xmlns:n='" + long + "'>" + strings.Repeat("<b n:c=''/>", 5000) + "</a>",
 		"default namespaces":      "<a xmlns='" + long + "' xmlns:n='urn:n'>" + strings.Repeat("<n:b><c/></n:b>", 5000) + "</a>",
+		"few elements":            small + strings.Repeat("<n:b/>", 100) + "</a>",
+		"few attributes":          small + strings.Repeat("<b n:c=''/>", 100) + "</a>",
 		"tiny elements":           "<a>" + strings.Repeat("<b/>", 50_000) + "</a>",
 		"apostrophes":             "<a>" + strings.Repeat("'", 250_000) + "</a>",
 	} {
@@ -73,6 +76,17 @@ func TestGrowth(t *testing.T) {
 		}
 		if took := allocated() - before; took > 16*maxBytes {
 			t.Errorf("%s: %d bytes were allocated", what, took)
+		}
+	}
+}
+
+// An inherited namespace is written once, and each element has its own limit.
+func TestLongNamespaceThatDoesNotGrow(t *testing.T) {
+	in := "<a xmlns='" + strings.Repeat("n", 9000) + "'>" + strings.Repeat("<b/>", 50) + "</a>"
+	r := NewReader(strings.NewReader(in + in))
+	for range 2 {
+		if _, err := r.Next(); err != nil {
+			t.Fatal(err)
 		}
 	}
 }
@@ -283,7 +297,7 @@ func (s *slowly) Read(p []byte) (int, error) {
 }
 
 // FuzzReader checks that elements are equal after they are written and read
-// again, and that their XML is not longer than Size reports.
+// again, and that their XML is not longer than Size and stanzaxml.Growth allow.
 func FuzzReader(f *testing.F) {
 	for _, s := range []string{
 		"<message to='a'><body>x</body></message>", "<a xmlns='urn:a'><b xmlns=''/><c xmlns='jabber:client' d:e='&#xD;&#x9;' xmlns:d='urn:d'/></a>",
@@ -291,6 +305,7 @@ func FuzzReader(f *testing.F) {
 		" <a b = '>'\tc=\"'/\"\r\n>\r\n&#x1F319;&amp;<![CDATA[<&>]]]>]]></a >",
 		"<é ü='&#13;\r'>\xff</é>", "<a b='\r\n\t&#10;'>\t</a>", "<a>&#0;</a>", "<a>]]></a>",
 		"<a/ >", "<a b='<'/>", "<a><b></a></b>", `<a xmlnsx='\'/>`,
+		`<p:a xmlns="` + strings.Repeat("'", 100) + `">` + strings.Repeat("<b/>", 99) + "</p:a>",
 	} {
 		f.Add([]byte(s))
 	}
@@ -302,6 +317,9 @@ func FuzzReader(f *testing.F) {
 		once := e.AppendAlone(nil)
 		if len(once) > e.Size() {
 			t.Errorf("Size() = %d for %s", e.Size(), once)
+		}
+		if len(once) > 30*len(b)+16<<10 {
+			t.Errorf("%d bytes became %d", len(b), len(once))
 		}
 		again, err := Parse(once)
 		if err != nil {

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
 // Limits on the XML from the other side. If an element exceeds a limit, the
@@ -59,6 +61,8 @@ type Reader struct {
 	maxSize int          // maximum size of an element in bytes
 	size    int          // Size of the element that is being read
 	trusted bool         // the XML was written by this program
+
+	growth stanzaxml.Growth // of the element that is being read
 }
 
 // input passes the bytes of an element to a Decoder. The Decoder does not read
@@ -200,6 +204,7 @@ func (r *Reader) startOfStream() (xml.StartElement, error) {
 func (r *Reader) begin() {
 	r.in.left = r.maxSize
 	r.size = 0
+	r.growth = stanzaxml.Growth{}
 	if r.dec != nil {
 		return
 	}
@@ -257,6 +262,7 @@ func (r *Reader) readTree() (*Element, error) {
 			if err != nil {
 				return nil, err
 			}
+			r.countSpaces(e, open)
 			if len(open) > 0 {
 				open[len(open)-1].Add(e)
 			}
@@ -283,6 +289,16 @@ func (r *Reader) readTree() (*Element, error) {
 	}
 }
 
+// countSpaces counts the namespaces that Append declares in the start tag of e.
+func (r *Reader) countSpaces(e *Element, ancestors []*Element) {
+	if len(ancestors) == 0 || ancestors[len(ancestors)-1].Name.Space != e.Name.Space {
+		r.growth.Add(escapedLen(e.Name.Space))
+	}
+	for _, a := range e.Attr {
+		r.growth.Add(escapedLen(a.Name.Space))
+	}
+}
+
 // checkLimits returns an error if the element that is being read is too large.
 // depth is the number of its open tags.
 func (r *Reader) checkLimits(depth int) error {
@@ -293,6 +309,8 @@ func (r *Reader) checkLimits(depth int) error {
 		return fmt.Errorf("%w: elements are nested deeper than %d", ErrTooMuch, maxDepth)
 	case r.size/maxGrowth > r.maxSize:
 		return fmt.Errorf("%w: it would become longer than it was", ErrTooMuch)
+	case r.growth.TooLarge():
+		return fmt.Errorf("%w: it uses long namespaces too often", ErrTooMuch)
 	}
 	return nil
 }

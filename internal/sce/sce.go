@@ -19,7 +19,7 @@ import (
 )
 
 // ErrTooLarge is returned if the stanza does not fit even without its optional
-// parts.
+// parts, or if it exceeds the limit of stanzaxml.Growth.
 var ErrTooLarge = errors.New("sce: the stanza is too large")
 
 // Stanza is a stanza to be put into an envelope. It is not safe for
@@ -37,6 +37,9 @@ func Parse(data []byte) (*Stanza, error) {
 	root, err := stanzaxml.ParseElement(data)
 	if err != nil {
 		return nil, err
+	}
+	if root.GrowsTooMuch() {
+		return nil, ErrTooLarge
 	}
 	return &Stanza{root: root, forwarded: []*stanzaxml.Element{root}}, nil
 }

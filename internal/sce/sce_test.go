@@ -246,3 +246,16 @@ func TestIdentifyRemovesForgedID(t *testing.T) {
 	s.Identify("juliet@example.com", "a1")
 	assert.NotContains(t, string(s.append(nil)), "forged")
 }
+
+func TestParseRefusesWhatGrowsTooMuch(t *testing.T) {
+	long := strings.Repeat("n", 2000)
+	start := `<message><x xmlns="a` + long + `" xmlns:p="b` + long + `">`
+	for child, want := range map[string]error{
+		`<a/>`:        nil,
+		`<p:a/>`:      ErrTooLarge,
+		`<a p:b=""/>`: ErrTooLarge,
+	} {
+		_, err := Parse([]byte(start + strings.Repeat(child, 100) + `</x></message>`))
+		require.ErrorIs(t, err, want, child)
+	}
+}
