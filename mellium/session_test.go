@@ -203,6 +203,8 @@ func TestStreamErrors(t *testing.T) {
 		`<presence/>`: "undefined-condition",
 		`<message>` + strings.Repeat("x", push.MaxStanzaBytes) + `</message>`:      "policy-violation",
 		`<message>` + strings.Repeat("<a/>", push.MaxStanzaBytes/4) + `</message>`: "policy-violation",
+
+		repeated("xmlns", strings.Repeat("n", 2000), "<a/>", 100): "policy-violation.*namespaces",
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, far := newSession(t)
