@@ -4,9 +4,12 @@ import (
 	"encoding/xml"
 	"io"
 	"iter"
+	"slices"
 	"strings"
 
 	"github.com/jackal-xmpp/stravaganza"
+
+	"github.com/xmpp-push/push"
 )
 
 // This file converts jackal's elements to XML tokens.
@@ -23,6 +26,11 @@ type node struct {
 	*stravaganza.PBElement
 	parent *node
 	name   xml.Name
+	// space is the default namespace, and prefixes contains the other ones
+	// that the element declares. Without these fields, each descendant would
+	// have to search all attributes of the element.
+	space    string
+	prefixes map[string]string
 	// stamped contains the accounts and rooms whose <stanza-id/> was read.
 	stamped map[string]bool
 }
@@ -32,8 +40,31 @@ func root(e stravaganza.Element) *node { return newNode(nil, e.Proto()) }
 
 func newNode(parent *node, pb *stravaganza.PBElement) *node {
 	n := &node{PBElement: pb, parent: parent}
+	if parent != nil {
+		n.space = parent.space
+	}
+	// If a declaration is repeated, the first one counts.
+	for _, a := range slices.Backward(pb.GetAttributes()) {
+		n.declare(a.GetLabel(), a.GetValue())
+	}
 	n.name = n.resolve(pb.GetName(), true)
 	return n
+}
+
+// declare records an attribute if it declares a namespace.
+func (n *node) declare(label, value string) {
+	if label == "xmlns" {
+		n.space = value
+		return
+	}
+	prefix, ok := strings.CutPrefix(label, "xmlns:")
+	if !ok {
+		return
+	}
+	if n.prefixes == nil {
+		n.prefixes = make(map[string]string)
+	}
+	n.prefixes[prefix] = value
 }
 
 // resolve returns the expanded name of an element or attribute. The default
@@ -44,23 +75,21 @@ func (n *node) resolve(name string, element bool) xml.Name {
 	case !ok && !element:
 		return xml.Name{Local: name}
 	case !ok:
-		return xml.Name{Space: n.lookup("xmlns"), Local: name}
+		return xml.Name{Space: n.space, Local: name}
 	case prefix == "xml":
 		return xml.Name{Space: "http://www.w3.org/XML/1998/namespace", Local: local}
 	case prefix == "xmlns":
 		return xml.Name{Space: prefix, Local: local}
 	}
-	return xml.Name{Space: n.lookup("xmlns:" + prefix), Local: local}
+	return xml.Name{Space: n.lookup(prefix), Local: local}
 }
 
-// lookup returns the value of a namespace declaration, such as xmlns:stream. It
-// searches the element and then its ancestors.
-func (n *node) lookup(decl string) string {
+// lookup returns the namespace of a prefix. It searches the element and then
+// its ancestors.
+func (n *node) lookup(prefix string) string {
 	for ; n != nil; n = n.parent {
-		for _, a := range n.Attributes {
-			if a.GetLabel() == decl {
-				return a.GetValue()
-			}
+		if space, ok := n.prefixes[prefix]; ok {
+			return space
 		}
 	}
 	return ""
@@ -161,6 +190,10 @@ func (t *tokens) Token() (xml.Token, error) {
 	}
 	if len(t.open) == 0 {
 		return nil, io.EOF
+	}
+	// Each level makes lookup slower, and the library reads no deeper anyway.
+	if len(t.open) > push.MaxStanzaDepth {
+		return nil, push.ErrStanza
 	}
 	e := &t.open[len(t.open)-1]
 	if !e.textRead && e.GetText() != "" {

@@ -78,6 +78,16 @@ func TestStanza(t *testing.T) {
 	}
 }
 
+func TestTokensEndAtMaxDepth(t *testing.T) {
+	read := func(depth int) error {
+		e := parse(t, strings.Repeat("<a>", depth)+strings.Repeat("</a>", depth))
+		_, err := xmlstream.ReadAll(newTokens(e))
+		return err
+	}
+	require.NoError(t, read(push.MaxStanzaDepth))
+	require.ErrorIs(t, read(push.MaxStanzaDepth+1), push.ErrStanza)
+}
+
 // TestStanzaID checks which ID of a message reaches package pushhost.
 func TestStanzaID(t *testing.T) {
 	sid := func(by, id string) string {
@@ -155,7 +165,8 @@ func describe(tok xml.Token) string {
 	return b.String()
 }
 
-// FuzzStanza checks that the tokens of each element are balanced.
+// FuzzStanza checks that the tokens of each element are balanced, unless it is
+// too deep.
 func FuzzStanza(f *testing.F) {
 	for _, text := range stanzas {
 		f.Add(text)
@@ -173,6 +184,10 @@ func FuzzStanza(f *testing.F) {
 				depth++
 			case xml.EndElement:
 				depth--
+			}
+			if err != nil && depth > push.MaxStanzaDepth {
+				require.ErrorIs(t, err, push.ErrStanza)
+				return
 			}
 			if err != nil {
 				require.Equal(t, io.EOF, err)
