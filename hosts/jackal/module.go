@@ -159,8 +159,11 @@ func (m *Module) StreamFeature(context.Context, string) (stravaganza.Element, er
 	return nil, nil
 }
 
-// ServerFeatures implements module.Module. Push is a feature of accounts.
-func (m *Module) ServerFeatures(context.Context) ([]string, error) { return nil, nil }
+// ServerFeatures implements module.Module. Push is a feature of accounts, but
+// some old apps look for it only on the domain.
+func (m *Module) ServerFeatures(ctx context.Context) ([]string, error) {
+	return m.AccountFeatures(ctx)
+}
 
 // AccountFeatures implements module.Module (XEP-0357 §4.1). The module does not
 // offer Push 2.0, and gives the Engine no access to jackal's contacts.

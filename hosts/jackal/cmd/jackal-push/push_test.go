@@ -43,12 +43,14 @@ func ready(t *testing.T, cfg pushjackal.Config) (*testServer, *pushService) {
 func TestFeature(t *testing.T) {
 	ts, _ := ready(t, quick())
 	c := ts.login(juliet, nil)
-	info := c.iq("get", juliet, `<query xmlns='http://jabber.org/protocol/disco#info'/>`)
-	announced := false
-	for _, f := range info.Find("query").Children() {
-		announced = announced || f.Get("var") == push.NS
+	for _, to := range []string{juliet, "localhost"} {
+		info := c.iq("get", to, `<query xmlns='http://jabber.org/protocol/disco#info'/>`)
+		announced := false
+		for _, f := range info.Find("query").Children() {
+			announced = announced || f.Get("var") == push.NS
+		}
+		require.True(t, announced, "%+v", info)
 	}
-	require.True(t, announced, "%+v", info)
 }
 
 func TestOffline(t *testing.T) {
