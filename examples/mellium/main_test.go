@@ -202,6 +202,31 @@ func TestBadStanzaKeepsTheComponent(t *testing.T) {
 	romeoWrites(t, s, strings.Repeat("x", push.MaxStanzaBytes))
 }
 
+// The request has 20 kB, and would have 580 kB on the component's stream.
+func TestGrownStanzaKeepsTheComponent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		link, far := net.Pipe()
+		defer link.Close()
+		go otherServer(t, far, func(stanza []byte) [][]byte {
+			assert.Less(t, len(stanza), 512<<10)
+			return nil
+		})
+		s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
+		s.addAccount("juliet", "secret")
+		require.NoError(t, s.startComponent(link, push.Policy{}, "secret"))
+		defer s.close(t.Context())
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		payload := `<x xmlns="` + strings.Repeat("n", 100) + `">` +
+			strings.Repeat("<a/>", 5000) + `</x>`
+		request := `<iq type="get" id="1" to="example.net">` + payload + `</iq>`
+		reply, err := logInPhone(t, s).Ask(ctx, request)
+		require.NoError(t, err)
+		assert.NotNil(t, reply.Find("policy-violation"))
+	})
+}
+
 // TestSlixmpp runs a client that answers pings, and one that refuses them.
 func TestSlixmpp(t *testing.T) {
 	testenv.Long(t)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/xml"
@@ -15,6 +16,7 @@ import (
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
 	"mellium.im/xmpp/component"
+	"mellium.im/xmpp/stanza"
 	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
@@ -99,6 +101,10 @@ func (s *server) close(ctx context.Context) error {
 	return s.push.Close(ctx)
 }
 
+// maxRemote limits a stanza on the component's stream, in bytes. Prosody ends
+// that stream, which all users share, at 512 KiB (mod_component.lua).
+const maxRemote = 500 << 10
+
 // sendRemote sends a stanza of the client c to another domain.
 func (s *server) sendRemote(c *mellium.Session, e pushhost.Tokens) error {
 	if s.link != nil {
@@ -106,7 +112,41 @@ func (s *server) sendRemote(c *mellium.Session, e pushhost.Tokens) error {
 		c.Forward(s.link, e)
 		return nil
 	}
-	return s.via.Send(context.Background(), inNamespace(e, component.NSAccept).TokenReader())
+	// A stanza can be much longer when it is written than when it was read.
+	out := inNamespace(e, component.NSAccept)
+	size, err := writtenSize(out)
+	if err != nil {
+		return err
+	}
+	if size > maxRemote {
+		return refuse(c, e[0].(xml.StartElement))
+	}
+	return s.via.Send(context.Background(), out.TokenReader())
+}
+
+// writtenSize returns the number of bytes that package xml writes for e.
+func writtenSize(e pushhost.Tokens) (int, error) {
+	var text bytes.Buffer
+	w := xml.NewEncoder(&text)
+	if _, err := xmlstream.Copy(w, e.TokenReader()); err != nil {
+		return 0, err
+	}
+	err := w.Flush()
+	return text.Len(), err
+}
+
+// refuse tells the client c that its stanza is too large.
+func refuse(c *mellium.Session, start xml.StartElement) error {
+	if typ := attribute(&start, "type"); typ == "error" || typ == "result" {
+		return nil // a reply gets no reply
+	}
+	reply := xml.StartElement{Name: start.Name, Attr: []xml.Attr{
+		{Name: xml.Name{Local: "type"}, Value: "error"},
+		{Name: xml.Name{Local: "id"}, Value: attribute(&start, "id")},
+		{Name: xml.Name{Local: "from"}, Value: attribute(&start, "to")},
+	}}
+	tooLarge := stanza.Error{Type: stanza.Modify, Condition: stanza.PolicyViolation}
+	return c.Send(xmlstream.Wrap(tooLarge.TokenReader(), reply))
 }
 
 // handleRemote handles a stanza from another domain to the component.
