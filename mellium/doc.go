@@ -77,12 +77,17 @@
 // its recipient, if these are your users:
 //
 //	m, err := stanza.NewMessage(*start)
+//	if m.To.String() == "" { // the message is for the sender's own account
+//		m.To = m.From.Bare()
+//	}
 //	if m.ID == "" { // mellium would give each copy another ID
 //		id := xml.Attr{Name: xml.Name{Local: "id"}, Value: rand.Text()}
 //		start.Attr = append(start.Attr, id)
 //	}
 //	message, err := mellium.Read(t, start)
-//	host.Message(m.From.Bare().String(), "", message) // the sender has read the chat
+//	if sender := m.From.Bare(); !sender.Equal(m.To.Bare()) {
+//		host.Message(sender.String(), "", message) // the sender has read the chat
+//	}
 //
 //	// With an archive, pass the message's ID there instead of "".
 //	account := m.To.Bare().String()

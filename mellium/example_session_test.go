@@ -2,6 +2,7 @@ package mellium_test
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"log"
@@ -67,6 +68,9 @@ func logIn(conn net.Conn) (stream *xmpp.Session, addr jid.JID, err error) {
 		return account == "juliet" && string(password) == "secret"
 	}
 	bind := func(_ jid.JID, resource string) (full jid.JID, err error) {
+		if resource == "" { // the client leaves the choice to the server
+			resource = rand.Text()
+		}
 		addr, err = jid.New(account, "example.com", resource)
 		return addr, err
 	}

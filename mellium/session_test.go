@@ -617,3 +617,21 @@ func TestReadInMux(t *testing.T) {
 	_, err := mellium.Read(pushhost.Tokens{}.TokenReader(), nil)
 	assert.ErrorContains(t, err, "no start element")
 }
+
+// A client can leave its resource to the server (RFC 6120 §7.6).
+func TestExampleChoosesAResource(t *testing.T) {
+	conn, phone := net.Pipe()
+	defer conn.Close()
+	go io.Copy(io.Discard, phone)
+	var login strings.Builder
+	logInAsJuliet(&login)
+	text := strings.Replace(login.String(), "<resource>a</resource>", "", 1)
+	go func() {
+		for tag := range strings.SplitAfterSeq(text, ">") { // a restart drops what was read ahead
+			io.WriteString(phone, tag)
+		}
+	}()
+	_, addr, err := logIn(conn)
+	require.NoError(t, err)
+	require.NotEmpty(t, addr.Resourcepart())
+}
