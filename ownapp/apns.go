@@ -20,6 +20,7 @@ import (
 //
 //	[requests]   usernotifications/sending-notification-requests-to-apns
 //	[responses]  usernotifications/handling-notification-responses-from-apns
+//	[keys]       usernotifications/establishing-a-token-based-connection-to-apns
 //	[background] usernotifications/pushing-background-updates-to-your-app
 //	[voip]       pushkit/responding-to-voip-notifications-from-pushkit
 
@@ -247,6 +248,18 @@ func voipError(status int, body []byte) error {
 // devices [responses].
 func isWrongTopic(reason string) bool {
 	return reason == "BadTopic" || reason == "MissingTopic" || reason == "TopicDisallowed"
+}
+
+// needsNewConnection reports whether a refused request may succeed on a new
+// connection. The first request of a connection fixes its key, its team and its
+// topics [keys]. That page does not say which reason a later change causes, so
+// these are the reasons for a key, a team and a topic that do not match.
+func needsNewConnection(reason string) bool {
+	switch reason {
+	case "UnrelatedKeyIdInToken", "InvalidProviderToken", "TopicDisallowed":
+		return true
+	}
+	return false
 }
 
 // apnsReason returns the reason in the body of an answer, or "".

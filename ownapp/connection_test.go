@@ -24,6 +24,7 @@ type network struct {
 	closing  sync.Once
 	refuses  atomic.Bool
 	dials    atomic.Int32
+	closed   atomic.Int32
 	dead     atomic.Int32 // connections up to this number lose their data
 }
 
@@ -47,9 +48,18 @@ func (n *network) dial(context.Context, string, string) (net.Conn, error) {
 		return nil, errors.New("connection refused")
 	}
 	client, server := net.Pipe()
-	n.incoming <- server
-	return lossyConn{Conn: client, network: n, number: n.dials.Add(1)}, nil
+	number := n.dials.Add(1)
+	n.incoming <- numberedConn{Conn: server, number: number}
+	return lossyConn{Conn: client, network: n, number: number}, nil
 }
+
+// A numberedConn lets a server tell its connections apart.
+type numberedConn struct {
+	net.Conn
+	number int32
+}
+
+func (c numberedConn) RemoteAddr() net.Addr { return &net.TCPAddr{Port: int(c.number)} }
 
 type lossyConn struct {
 	net.Conn
@@ -65,11 +75,11 @@ func (c lossyConn) Write(data []byte) (int, error) {
 }
 
 // overHTTP2 puts a network between the publisher and the stand-in for APNs. It
-// runs a test with a plain client, and with one that has its own transport.
+// runs a test with a plain client, and with several transports of a server.
 func overHTTP2(t *testing.T, test func(*testing.T, *world, *network)) {
 	usual := http.DefaultTransport.(*http.Transport)
 	defer func() { http.DefaultTransport = usual }()
-	for _, isPlain := range []bool{true, false} {
+	for _, kind := range []string{"plain", "own transport", "own pings", "own HTTP/2"} {
 		with(t, iPhone, func(t *testing.T, w *world) {
 			n := &network{incoming: make(chan net.Conn)}
 			serve := func(out http.ResponseWriter, r *http.Request) {
@@ -78,9 +88,15 @@ func overHTTP2(t *testing.T, test func(*testing.T, *world, *network)) {
 					panic(http.ErrAbortHandler)
 				}
 				out.WriteHeader(response.StatusCode)
+				_, _ = io.Copy(out, response.Body)
 			}
 			vendor := &httptest.Server{Listener: n, EnableHTTP2: true}
 			vendor.Config = &http.Server{Handler: http.HandlerFunc(serve)}
+			vendor.Config.ConnState = func(_ net.Conn, state http.ConnState) {
+				if state == http.StateClosed {
+					n.closed.Add(1)
+				}
+			}
 			vendor.StartTLS()
 			defer vendor.Close()
 			defer n.refuses.Store(true)
@@ -88,13 +104,8 @@ func overHTTP2(t *testing.T, test func(*testing.T, *world, *network)) {
 			transport := usual.Clone()
 			transport.DialContext = n.dial
 			transport.TLSClientConfig = vendor.Client().Transport.(*http.Transport).TLSClientConfig
-			client := &http.Client{}
-			if isPlain {
-				http.DefaultTransport = transport
-			} else {
-				transport.IdleConnTimeout = time.Hour
-				client.Transport = transport
-			}
+			t.Log("the client:", kind)
+			client := clientOfKind(kind, transport)
 			before := *client
 			timeout := transport.IdleConnTimeout
 			w.publisher.client = client
@@ -105,6 +116,84 @@ func overHTTP2(t *testing.T, test func(*testing.T, *world, *network)) {
 			test(t, w, n)
 		})
 	}
+}
+
+// clientOfKind returns a client that uses transport, which it changes.
+func clientOfKind(kind string, transport *http.Transport) *http.Client {
+	switch kind {
+	case "plain":
+		http.DefaultTransport = transport
+		return &http.Client{}
+	case "own pings":
+		transport.HTTP2 = &http.HTTP2Config{SendPingTimeout: 10 * time.Second}
+		// The transport speaks HTTP/2 only by default, so its clone would not.
+		transport.CloseIdleConnections() // lets net/http choose the protocols
+		transport.ForceAttemptHTTP2 = false
+	case "own HTTP/2": // as after ConfigureTransport of golang.org/x/net/http2
+		other := &http.Transport{}
+		other.CloseIdleConnections()
+		transport.TLSNextProto = other.TLSNextProto
+		transport.TLSClientConfig.NextProtos = other.TLSClientConfig.NextProtos
+	}
+	transport.IdleConnTimeout = time.Hour
+	return &http.Client{Transport: transport}
+}
+
+// tieConnections lets the stand-in accept only the first key of a connection.
+func (w *world) tieConnections(refusal answer) {
+	firstKey := make(map[string]string)
+	w.vendors.respondWith(func(e exchange) (answer, error) {
+		key := e.header.Get("Authorization")
+		if first, ok := firstKey[e.remote]; ok && first != key {
+			return refusal, nil
+		}
+		firstKey[e.remote] = key
+		return accepted, nil
+	})
+}
+
+func TestAppsShareNoConnection(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, n *network) {
+		w.tieConnections(apnsAnswer(403, "UnrelatedKeyIdInToken"))
+		second := w.publisher.apps[serviceSandbox]
+		second.URL = w.publisher.apps[serviceAPNs].URL
+		second.AccessToken = fixedKey("second-key")
+		for _, service := range []string{serviceAPNs, serviceSandbox, serviceAPNs, serviceSandbox} {
+			wake := &push.Notification{Key: push.Key{Service: service, Node: iPhoneToken}}
+			assert.NoError(t, w.publisher.Publish(t.Context(), wake))
+		}
+		assert.EqualValues(t, 2, n.dials.Load())
+	})
+}
+
+func TestNewKeyNeedsNoRestart(t *testing.T) {
+	for _, refusal := range []answer{
+		apnsAnswer(403, "UnrelatedKeyIdInToken"),
+		apnsAnswer(403, "InvalidProviderToken"),
+		apnsAnswer(400, "TopicDisallowed"),
+	} {
+		overHTTP2(t, func(t *testing.T, w *world, n *network) {
+			w.tieConnections(refusal)
+			for _, key := range []string{"first", "second", "third"} {
+				w.publisher.apps[serviceAPNs].AccessToken = fixedKey(key)
+				w.receive(romeo, textHi)
+				w.expect(15*time.Second, "aa01 text romeo@example.net")
+				w.expect(time.Minute)
+			}
+			assert.EqualValues(t, 2, n.closed.Load(), "connections of the old keys")
+		})
+	}
+}
+
+func TestWrongKeyOpensOneConnectionAMinute(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, n *network) {
+		w.answerAll(apnsAnswer(403, "InvalidProviderToken"))
+		for range 15 {
+			assert.Error(t, w.publisher.Publish(t.Context(), &push.Notification{Key: iPhone}))
+			w.after(7 * time.Second)
+		}
+		assert.EqualValues(t, 3, n.dials.Load(), "the first one, and one for each minute")
+	})
 }
 
 func TestDeadConnectionIsReplaced(t *testing.T) {

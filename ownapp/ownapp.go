@@ -58,8 +58,12 @@ type Config struct {
 
 	// Client makes the requests to the vendors. If nil, a default client is
 	// used. Start does not modify Client. If its transport is nil or an
-	// *http.Transport, the package uses a copy that sends pings. Any other
-	// transport must speak HTTP/2, and must detect dead connections itself.
+	// *http.Transport, each App gets a copy that has its own connections and
+	// sends pings.
+	//
+	// Any other transport, such as a wrapper, cannot be copied. It must speak
+	// HTTP/2, detect dead connections, and use a separate connection for each
+	// of Apple's keys.
 	Client *http.Client
 	// Edit can change a request to a vendor, for example to set a sound. If
 	// nil, requests are sent unchanged. Calls can overlap.
@@ -103,6 +107,7 @@ type App struct {
 	// APNs, without the word "Bearer". It is called for each request, so it
 	// must cache the token. Apple wants a new token every 20 to 60 minutes.
 	// Calls can overlap. After an error, the notification is tried again later.
+	// The key behind the tokens can change while the server runs.
 	AccessToken func(context.Context) (string, error)
 }
 
@@ -277,7 +282,8 @@ func (c *Config) checkHolders() error {
 // An app is an App with its vendor.
 type app struct {
 	App
-	isApple bool
+	isApple bool // the vendor is APNs
+	pool    pool
 }
 
 // apps returns the apps of both vendors.

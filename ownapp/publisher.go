@@ -22,7 +22,7 @@ import (
 // A publisher sends notifications to FCM and APNs.
 type publisher struct {
 	apps   map[string]*app // by service
-	client *http.Client    // see addPings
+	client *http.Client    // the model for the client of each app
 	edit   func(*Message)  // can be nil
 	log    *slog.Logger
 
@@ -51,45 +51,6 @@ func (p *publisher) serves(service string) bool { return p.apps[service] != nil 
 // services lists the services of the apps.
 func (p *publisher) services() string {
 	return strings.Join(slices.Sorted(maps.Keys(p.apps)), ", ")
-}
-
-// idleTimeout is how long an unused connection stays open, unless the server's
-// transport sets a time. HTTP/1.1 needs a limit, because it has no pings.
-const idleTimeout = 6 * time.Minute
-
-// addPings replaces p.client with a copy that keeps its connections open, and
-// notices a dead one within 25 seconds. Otherwise requests would get lost until
-// the operating system gives up, which takes a quarter of an hour on Linux.
-func (p *publisher) addPings() {
-	if p.client == nil {
-		p.client = &http.Client{}
-	}
-	original := p.client.Transport
-	if original == nil {
-		original = http.DefaultTransport
-	}
-	transport, ok := original.(*http.Transport)
-	if !ok {
-		return
-	}
-	var http2 http.HTTP2Config
-	if transport.HTTP2 != nil {
-		http2 = *transport.HTTP2
-	}
-	if http2.SendPingTimeout > 0 {
-		return
-	}
-	http2.SendPingTimeout = 15 * time.Second
-	http2.PingTimeout = 10 * time.Second
-
-	transport = transport.Clone()
-	transport.HTTP2 = &http2
-	transport.ForceAttemptHTTP2 = true // APNs needs HTTP/2, and so do pings
-	if original == http.DefaultTransport || transport.IdleConnTimeout == 0 {
-		transport.IdleConnTimeout = idleTimeout
-	}
-	p.client = new(*p.client)
-	p.client.Transport = transport
 }
 
 // Publish makes a request for each chat and call in n. If a request fails, the

@@ -98,7 +98,9 @@ const maxAnswer = 64 << 10
 
 // post makes a request for the device of n, and returns the error for Publish.
 func (p *publisher) post(ctx context.Context, n *push.Notification, r request) error {
-	response, err := r.do(ctx, p.client)
+	pool := &p.apps[n.Service].pool
+	client := pool.client(p.client)
+	response, err := r.do(ctx, client)
 	if errors.Is(err, context.Canceled) {
 		return err // a call has overtaken n, or the server stops
 	}
@@ -112,6 +114,9 @@ func (p *publisher) post(ctx context.Context, n *push.Notification, r request) e
 	body, _ := io.ReadAll(io.LimitReader(response.Body, maxAnswer))
 	if response.StatusCode == http.StatusOK {
 		return nil
+	}
+	if needsNewConnection(apnsReason(body)) {
+		pool.retire(client)
 	}
 	err = r.translate(response.StatusCode, body)
 	if !isFatal(err) {

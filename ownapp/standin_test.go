@@ -15,6 +15,7 @@ import (
 type exchange struct {
 	token  string // the device token
 	url    string
+	remote string // the address of the connection, if there is one
 	header http.Header
 	body   []byte
 	answer answer
@@ -59,7 +60,7 @@ func readRequest(r *http.Request) (exchange, error) {
 	if err != nil {
 		return exchange{}, err
 	}
-	e := exchange{url: r.URL.String(), header: r.Header, body: body}
+	e := exchange{url: r.URL.String(), remote: r.RemoteAddr, header: r.Header, body: body}
 	if strings.HasPrefix(r.URL.Path, "/3/device/") {
 		e.token = path.Base(r.URL.Path)
 		return e, nil
