@@ -33,6 +33,23 @@ type apnsMessage struct {
 	payload    func(item) any
 }
 
+// header returns the header of the request for m [requests].
+func (m apnsMessage) header(bundleID string) map[string]string {
+	header := map[string]string{
+		"apns-topic":      bundleID,
+		"apns-push-type":  m.pushType,
+		"apns-priority":   strconv.Itoa(m.priority),
+		"apns-expiration": strconv.FormatInt(m.expiration, 10),
+	}
+	if m.pushType == "voip" {
+		header["apns-topic"] += ".voip"
+	}
+	if m.collapseID != "" {
+		header["apns-collapse-id"] = m.collapseID
+	}
+	return header
+}
+
 type object = map[string]any
 
 // sendAPNs sends one item of n to an Apple device.
@@ -43,11 +60,7 @@ func (p *publisher) sendAPNs(ctx context.Context, n *push.Notification, it item)
 	if voip := voipToken(n.Options); voip != "" && it.Kind == kindCall {
 		return p.sendVoIP(ctx, n, voip, it)
 	}
-	message := apnsAlert(it)
-	if isSilent(it) {
-		message = apnsSilent(it)
-	}
-	return p.postAPNs(ctx, n, n.Node, it, message)
+	return p.postAPNs(ctx, n, n.Node, it, apnsOrdinary(it))
 }
 
 var errVoIPGone = errors.New("the VoIP token is dead, so calls do not ring")
@@ -105,6 +118,14 @@ func isSilent(it item) bool {
 func apnsCall() apnsMessage {
 	payload := func(it item) any { return object{"aps": object{}, "data": it} }
 	return apnsMessage{pushType: "voip", priority: 10, payload: payload}
+}
+
+// apnsOrdinary returns the message for a token that is not a VoIP token.
+func apnsOrdinary(it item) apnsMessage {
+	if isSilent(it) {
+		return apnsSilent(it)
+	}
+	return apnsAlert(it)
 }
 
 // apnsSilent returns a message that only wakes the app. It must not be stored.
@@ -191,23 +212,13 @@ func (p *publisher) postAPNs(
 		return err
 	}
 	app := p.apps[n.Service]
-	header := map[string]string{
-		"apns-topic":      app.BundleID,
-		"apns-push-type":  m.pushType,
-		"apns-priority":   strconv.Itoa(m.priority),
-		"apns-expiration": strconv.FormatInt(m.expiration, 10),
-	}
 	translate := apnsError
 	if m.pushType == "voip" {
 		translate = voipError
-		header["apns-topic"] += ".voip"
-	}
-	if m.collapseID != "" {
-		header["apns-collapse-id"] = m.collapseID
 	}
 	return p.post(ctx, n, request{
 		url:         strings.TrimSuffix(app.URL, "/") + "/3/device/" + token,
-		header:      header,
+		header:      m.header(app.BundleID),
 		body:        body,
 		accessToken: app.AccessToken,
 		translate:   translate,
@@ -216,7 +227,12 @@ func (p *publisher) postAPNs(
 
 // apnsError translates an answer of APNs [responses].
 func apnsError(status int, body []byte) error {
-	reason := apnsReason(body)
+	return appleError(status, apnsReason(body))
+}
+
+// appleError translates a status and a reason of APNs, which can also come
+// through FCM.
+func appleError(status int, reason string) error {
 	switch reason {
 	case "Unregistered", "ExpiredToken":
 		return tokenGone(status, reason)

@@ -1,10 +1,13 @@
 package ownapp
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -28,7 +31,7 @@ type fcmAndroid struct {
 	CollapseKey string `json:"collapse_key,omitempty"`
 }
 
-// sendFCM sends one item of n to an Android device.
+// sendFCM sends one item of n to a device that has a token of FCM.
 func (p *publisher) sendFCM(ctx context.Context, n *push.Notification, it item) error {
 	android := fcmAndroid{Priority: "high", TTL: fmt.Sprintf("%ds", it.lifetime()/time.Second)}
 	if it.Kind == kindWake {
@@ -48,11 +51,17 @@ func (p *publisher) sendFCM(ctx context.Context, n *push.Notification, it item) 
 	if p.edit != nil {
 		counted = payload
 	}
+	app := p.apps[n.Service]
+	if app.BundleID != "" {
+		payload = func(it item) any { return p.iOSBody(n, it, android) }
+		// FCM adds fields of about 130 bytes, such as gcm.message_id, which
+		// count for Apple's limit. Counting the headers leaves room for them.
+		counted = payload
+	}
 	body, err := p.encode(n, payload(fit(it, counted)))
 	if err != nil {
 		return err
 	}
-	app := p.apps[n.Service]
 	return p.post(ctx, n, request{
 		url:         app.URL,
 		body:        body,
@@ -61,18 +70,54 @@ func (p *publisher) sendFCM(ctx context.Context, n *push.Notification, it item) 
 	})
 }
 
+// iOSBody returns the body of a request that FCM passes on to APNs. See
+// ApnsConfig in FCM's discovery document. The body has the settings for Android
+// too, so that an Android app that names this Service gets its calls in time.
+func (p *publisher) iOSBody(n *push.Notification, it item, android fcmAndroid) any {
+	m := apnsOrdinary(it)
+	payload := maps.Clone(p.edited(n, it, m.payload(it)).(object))
+	data := payload["data"]
+	delete(payload, "data") // FCM puts the fields of data beside "aps"
+	return object{"message": object{
+		"token":   n.Node,
+		"android": android,
+		"apns":    object{"headers": m.header(p.apps[n.Service].BundleID), "payload": payload},
+		"data":    data,
+	}}
+}
+
+// An fcmDetail is an element of the details of an error [error-codes].
+type fcmDetail struct {
+	Type      string `json:"@type"`
+	ErrorCode string
+	// StatusCode and Reason are the answer of APNs, if isFromApple is true.
+	StatusCode int
+	Reason     string
+}
+
+// isFromApple reports whether d has an answer of APNs. Google's own details can
+// have a reason too. See
+// https://firebase.google.com/docs/reference/fcm/rest/v1/ApnsError.
+func (d fcmDetail) isFromApple() bool {
+	return strings.HasSuffix(d.Type, ".ApnsError") && d.Reason != ""
+}
+
 // fcmError translates an answer of FCM [error-codes].
 func fcmError(status int, body []byte) error {
 	var answer struct {
 		Error struct {
 			Status  string
 			Message string
-			Details []struct{ ErrorCode string }
+			Details []fcmDetail
 		}
 	}
 	_ = json.Unmarshal(body, &answer) // the answer of a proxy has no reason
 	reason := answer.Error.Status
+	var apple *fcmDetail
 	for _, detail := range answer.Error.Details {
+		if detail.isFromApple() {
+			apple = &detail
+		}
 		if detail.ErrorCode != "" {
 			reason = detail.ErrorCode
 		}
@@ -84,6 +129,8 @@ func fcmError(status int, body []byte) error {
 	switch {
 	case reason == "UNREGISTERED":
 		return tokenGone(status, text)
+	case apple != nil:
+		return appleError(cmp.Or(apple.StatusCode, status), apple.Reason)
 	case reason == "SENDER_ID_MISMATCH", status == http.StatusBadRequest:
 		// The token may be good, and the project or the payload wrong.
 		return refused(status, text)

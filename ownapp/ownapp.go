@@ -29,10 +29,12 @@ import (
 // Config describes a server's own apps. It needs at least one App, and either
 // Holders or SharedTokens.
 type Config struct {
-	// FCM lists the Android apps.
+	// FCM lists the apps that send a token of FCM. An App with a BundleID is
+	// for iOS, and one without it is for Android.
 	FCM []App
-	// APNs lists the iOS apps. A token works in only one of Apple's
-	// environments, so development builds need an App of their own.
+	// APNs lists the iOS apps that send Apple's tokens. A token works in only
+	// one of Apple's environments, so development builds need an App of their
+	// own.
 	APNs []App
 
 	// Holders returns the accounts that have a registration with the key k.
@@ -71,7 +73,7 @@ type Config struct {
 	// Edit can be called several times for one request. If the edited body has
 	// more than 4,096 bytes, the package tries shorter texts until it fits.
 	//
-	// This Edit sets a sound for APNs, and a channel for FCM:
+	// This Edit sets a sound for iOS, and a channel for Android:
 	//
 	//	func(m *ownapp.Message) {
 	//		if aps, ok := m.Body["aps"].(map[string]any); ok && aps["sound"] != nil {
@@ -101,7 +103,7 @@ type App struct {
 	// PROJECT is the ID of your Firebase project.
 	URL string
 	// BundleID is the bundle ID of an iOS app, such as com.example.chat. It is
-	// required for APNs, and must be empty for FCM.
+	// required for iOS at both vendors, and must be empty for Android.
 	BundleID string
 	// AccessToken returns an OAuth 2.0 token for FCM, or a provider token for
 	// APNs, without the word "Bearer". It is called for each request, so it
@@ -143,16 +145,19 @@ type Message struct {
 	// Body is the JSON that is sent, with the types that json.Unmarshal uses
 	// for an interface value. So each object is a map[string]any:
 	//
-	//	FCM:  {"message": {"token": …, "android": {…}, "data": {…}}}
-	//	APNs: {"aps": {"alert": {…}, "sound": "default", …}, "data": {…}}
+	//	Android: {"message": {"token": …, "android": {…}, "data": {…}}}
+	//	iOS:     {"aps": {"alert": {…}, "sound": "default", …}, "data": {…}}
 	//
-	// The object "data" has the fields of Item, except that APNs gets the text
+	// The object "data" has the fields of Item, except that iOS gets the text
 	// in "alert". These objects are always there, but "alert" and "sound" can
 	// be missing. Replace "sound" only if it is there, because the other
 	// requests must be silent.
 	//
 	// An Android app shows its alerts itself, so put the name of a channel into
 	// "data". FCM accepts only strings there.
+	//
+	// For an iOS app at FCM, the package wraps Body after Edit. That app finds
+	// the fields of "data" beside "aps".
 	Body map[string]any
 }
 
@@ -310,8 +315,8 @@ func (a *app) mistakes() []string {
 	if a.isApple && a.BundleID == "" {
 		wrong = append(wrong, "needs a BundleID")
 	}
-	if !a.isApple && a.BundleID != "" {
-		wrong = append(wrong, "has a BundleID, but is listed in Config.FCM")
+	if !a.isApple && a.BundleID != "" && isApplesURL(a.URL) {
+		wrong = append(wrong, "has a BundleID and Apple's URL, but is listed in Config.FCM")
 	}
 	if a.AccessToken == nil {
 		wrong = append(wrong, "needs the function AccessToken")
@@ -323,6 +328,16 @@ func (a *app) mistakes() []string {
 func isDomain(s string) bool {
 	prepared, err := addr.Prepared(s)
 	return err == nil && s != "" && prepared == s && !strings.ContainsAny(s, "@/:,* ")
+}
+
+// isApplesURL reports whether s is an address of APNs.
+func isApplesURL(s string) bool {
+	u, err := url.Parse(s)
+	if err != nil {
+		return false
+	}
+	host := strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
+	return strings.HasSuffix(host, ".push.apple.com")
 }
 
 // isSafeURL reports whether s is a URL to which an access token can be sent.

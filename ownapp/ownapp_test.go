@@ -25,7 +25,6 @@ func TestStartRefusesMistake(t *testing.T) {
 		"needs a URL":           func(s *setup) { s.own.FCM[0].URL = "fcm.invalid/send" },
 		"begins with https":     func(s *setup) { s.own.APNs[0].URL = "http://apns.invalid" },
 		"needs a BundleID":      func(s *setup) { s.own.APNs[0].BundleID = "" },
-		"has a BundleID":        func(s *setup) { s.own.FCM[0].BundleID = "com.example.chat" },
 		"function AccessToken":  func(s *setup) { s.own.APNs[1].AccessToken = nil },
 		"set Config.Holders":    func(s *setup) { s.own.Holders = nil },
 		"are both set":          func(s *setup) { s.own.SharedTokens = true },
@@ -43,6 +42,18 @@ func TestStartRefusesMistake(t *testing.T) {
 		mistake(&s)
 		_, _, _, err := Start(s.own, s.cfg, mustNotStart)
 		assert.ErrorContains(t, err, want)
+	}
+}
+
+func TestStartRefusesApplesURLForFCM(t *testing.T) {
+	for _, url := range []string{
+		"https://api.push.apple.com", "https://api.sandbox.push.Apple.com.:2197/",
+	} {
+		s := newSetup(&standIns{}, &troubledStore{})
+		s.own.FCM[0].URL = url
+		s.own.FCM[0].BundleID = "com.example.chat"
+		_, _, _, err := Start(s.own, s.cfg, mustNotStart)
+		assert.ErrorContains(t, err, "is listed in Config.FCM")
 	}
 }
 

@@ -63,6 +63,7 @@ func TestErrorHasVendorsReason(t *testing.T) {
 func FuzzAnswer(f *testing.F) {
 	f.Add(404, fcmAnswer(404, "UNREGISTERED").body, "4294967295")
 	f.Add(410, apnsAnswer(410, "Unregistered").body, "-1")
+	f.Add(400, string(fcmBodyWithReason("v1.ApnsError", 200, "BadDeviceToken")), "")
 	f.Add(429, "null", "Fri, 31 Dec 9999 00:00:00 GMT")
 	f.Fuzz(func(t *testing.T, status int, body, retryAfter string) {
 		assert.False(t, push.ReplyOf(fcmError(status, []byte(body))).OK())

@@ -62,7 +62,7 @@ func (p *publisher) checkTokens(t Tokens) (Tokens, error) {
 	return t.forFCM()
 }
 
-// forAPNs implements checkTokens for an iOS app.
+// forAPNs implements checkTokens for APNs.
 func (t Tokens) forAPNs() (Tokens, error) {
 	if !isHex(t.Token) {
 		return t, errors.New(`"token" must be in hex`)
@@ -75,7 +75,7 @@ func (t Tokens) forAPNs() (Tokens, error) {
 	return t, nil
 }
 
-// forFCM implements checkTokens for an Android app.
+// forFCM implements checkTokens for FCM.
 func (t Tokens) forFCM() (Tokens, error) {
 	if !canBeFCMToken(t.Token) || t.key().IsPush2() {
 		return t, errors.New(`"token" is not a token of FCM`)
