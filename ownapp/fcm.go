@@ -88,8 +88,9 @@ func (p *publisher) iOSBody(n *push.Notification, it item, android fcmAndroid) a
 
 // An fcmDetail is an element of the details of an error [error-codes].
 type fcmDetail struct {
-	Type      string `json:"@type"`
-	ErrorCode string
+	Type            string `json:"@type"`
+	ErrorCode       string
+	FieldViolations []struct{ Field string }
 	// StatusCode and Reason are the answer of APNs, if isFromApple is true.
 	StatusCode int
 	Reason     string
@@ -113,6 +114,7 @@ func fcmError(status int, body []byte) error {
 	}
 	_ = json.Unmarshal(body, &answer) // the answer of a proxy has no reason
 	reason := answer.Error.Status
+	field := ""
 	var apple *fcmDetail
 	for _, detail := range answer.Error.Details {
 		if detail.isFromApple() {
@@ -121,8 +123,14 @@ func fcmError(status int, body []byte) error {
 		if detail.ErrorCode != "" {
 			reason = detail.ErrorCode
 		}
+		if len(detail.FieldViolations) > 0 {
+			field = detail.FieldViolations[0].Field
+		}
 	}
 	text := reason
+	if field != "" { // a bad token and a bad payload have the same reason
+		text += " in " + field
+	}
 	if answer.Error.Message != "" { // INVALID_ARGUMENT has many causes
 		text += ": " + answer.Error.Message
 	}

@@ -3,6 +3,7 @@ package ownapp
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -26,8 +28,9 @@ type publisher struct {
 	edit   func(*Message)  // can be nil
 	log    *slog.Logger
 
-	notBefore sync.Map // has a time.Time for each push.Key that has to wait
-	warned    sync.Map // has the problems that were logged in the last hour
+	notBefore sync.Map     // has a time.Time for each push.Key that has to wait
+	warned    sync.Map     // has the problems that were logged in the last hour
+	problems  atomic.Int32 // the size of warned
 }
 
 // newPublisher returns the publisher for the apps in own. logger can be nil.
@@ -135,8 +138,13 @@ func (p *publisher) pause(device push.Key, wait time.Duration) {
 // A problem is a kind of failed request.
 type problem struct {
 	service string
-	status  int // the HTTP status, or one of the constants below
+	status  int    // the HTTP status, or one of the constants below
+	reason  string // the vendor's name for the error, or ""
 }
+
+// maxProblems limits the problems that are told apart by their reasons, because
+// a proxy could give another reason each time.
+const maxProblems = 100
 
 const (
 	statusNoAnswer       = 0
@@ -149,10 +157,17 @@ const (
 // not have. And it never learns that a VoIP token was refused.
 func (p *publisher) warn(n *push.Notification, status int, err error) {
 	key := problem{service: n.Service, status: status}
+	if reply, ok := errors.AsType[*push.ReplyError](err); ok && p.problems.Load() < maxProblems {
+		key.reason, _, _ = strings.Cut(reply.Text, ":") // FCM's message after it varies
+	}
 	if _, logged := p.warned.LoadOrStore(key, true); logged {
 		return
 	}
-	time.AfterFunc(time.Hour, func() { p.warned.Delete(key) })
+	p.problems.Add(1)
+	time.AfterFunc(time.Hour, func() {
+		p.warned.Delete(key)
+		p.problems.Add(-1)
+	})
 	detail := n.ReplyOf(err).Detail // has no device tokens, senders or texts
 	p.log.Warn("ownapp: a request to a vendor has failed",
 		"service", n.Service, "account", n.Account, "error", detail)

@@ -3,6 +3,7 @@ package ownapp
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -226,6 +227,36 @@ func TestProblemIsLoggedOnceAnHour(t *testing.T) {
 		w.receive(romeo, callPropose)
 		assert.Equal(t, 3, strings.Count(w.log.String(), warning), "another problem")
 	})
+}
+
+func TestEachReasonIsLogged(t *testing.T) {
+	const (
+		apple   = `{"reason": "Reason%d"}`
+		message = `{"error": {"status": "INVALID_ARGUMENT", "message": "Value %d"}}`
+		field   = `{"error": {"details": [{"fieldViolations": [{"field": "field%d"}]}]}}`
+	)
+	for _, c := range []struct {
+		device         push.Key
+		format         string
+		variants, want int
+	}{
+		{device: iPhone, format: apple, variants: 2, want: 2},
+		{device: iPhone, format: apple, variants: 150, want: maxProblems + 1},
+		{device: tablet, format: field, variants: 2, want: 2},
+		{device: tablet, format: message, variants: 2, want: 1},
+	} {
+		inWorld(t, func(t *testing.T, w *world) {
+			for hours := 1; hours <= 2; hours++ {
+				for i := range 2 * c.variants {
+					w.answerAll(answer{status: 400, body: fmt.Sprintf(c.format, i%c.variants)})
+					wake := &push.Notification{Key: c.device}
+					require.Error(t, w.publisher.Publish(t.Context(), wake))
+				}
+				assert.Equal(t, hours*c.want, strings.Count(w.log.String(), warning), c)
+				w.after(time.Hour)
+			}
+		})
+	}
 }
 
 func TestLogHasNoSecrets(t *testing.T) {
