@@ -34,11 +34,10 @@ var ErrInvalid = errors.New("ownapp: invalid request")
 // Otherwise the app is notified even while it is open. [push.PushEnable] states
 // a limit for clusters.
 //
-// If several processes share a Store, make the calls for an account in the
-// process that has its sessions. Each process also needs a Listener of package
-// sqlstore, or it can notify a phone's previous account for some minutes. With
-// SQLite, that happens even with a Listener, unless you call Store.Announce
-// after Register.
+// If several Hosts or processes share a Store, make the calls for an account at
+// the Host that has its sessions. The others can miss a change for some
+// minutes, unless a Listener of package sqlstore refreshes them. With SQLite,
+// that also needs your call of Store.Announce.
 type Devices struct {
 	publisher *publisher
 	host      push.EventHandler
@@ -56,6 +55,11 @@ func (d *Devices) isStarted() bool { return d != nil && d.host != nil }
 // Register replaces the tokens of an account's device. Unless
 // Config.SharedTokens is set, it also removes t.Token from all other accounts.
 // If t.Token is new, a notification that waits for the old token is dropped.
+//
+// Once Register has returned, those accounts send the device no further text or
+// call, even from another Host or process. To ensure that, each Host reads the
+// Store before it notifies an app. If that read fails, or takes more than 100
+// milliseconds, the Host sends the notification without the check.
 //
 // Register continues if ctx ends, so that a lost connection leaves no change
 // half done. It gives up if one of its steps takes 30 seconds. After any error

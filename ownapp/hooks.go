@@ -16,6 +16,7 @@ type hooks struct {
 	next         push.Publisher // the server's own, or nil
 	veto         push.Vetoer    // the server's own, or nil
 	sharedTokens bool
+	owner        ownerCheck
 }
 
 // Publish passes n to the Publisher of its service.
@@ -35,11 +36,15 @@ func (h *hooks) VetoStanza(r *push.Registration, st push.Stanza) string {
 }
 
 // VetoPublish calls the server's Vetoer, and delays n if its device has to
-// wait.
+// wait. It vetoes n if the phone has another user now. The server's Vetoer
+// comes first, because a slow Store would use up its time.
 func (h *hooks) VetoPublish(ctx context.Context, n *push.Notification) string {
 	reason := ""
 	if h.veto != nil {
 		reason = h.veto.VetoPublish(ctx, n)
+	}
+	if reason == "" && h.own.serves(n.Service) && h.owner.isTaken(n.Account, n.Key) {
+		return vetoTaken
 	}
 	h.own.delay(n)
 	return reason

@@ -21,6 +21,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -210,6 +211,11 @@ func Start[E interface {
 
 	p := newPublisher(own, cfg.Logger)
 	h := &hooks{own: p, next: cfg.Publisher, veto: cfg.Veto, sharedTokens: own.SharedTokens}
+	h.owner = ownerCheck{
+		store:   cfg.Store,
+		holders: own.Holders,
+		calls:   hostcall.New("Store.List or ownapp.Config.Holders", cfg.Logger),
+	}
 	cfg.Publisher = h
 	cfg.Veto = h
 	host, engine, err := pushhost.New(cfg, start)

@@ -1,0 +1,139 @@
+package ownapp
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+const tybalt = "tybalt@example.org"
+
+// withJulietInMemory runs a test in which the Engine has no cause to read
+// Juliet's iPhone from the Store again.
+func withJulietInMemory(t *testing.T, test func(*testing.T, *world), change ...func(*setup)) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.host.Open(pushhost.Client{JID: juliet + "/laptop"})
+		tokens := Tokens{Service: serviceAPNs, Token: iPhoneToken, VoIP: iPhoneVoIP}
+		require.NoError(t, w.devices.Register(t.Context(), juliet, "phone", tokens))
+		w.receive(nurse, textHi) // the first success is written to the Store
+		w.one(20 * time.Second)
+		test(t, w)
+	}, change...)
+}
+
+// registerElsewhere registers a phone at another Host with the same Store.
+func (w *world) registerElsewhere(account, token string) {
+	s := newSetup(w.vendors, &w.store)
+	s.cfg.Host = "example.org"
+	host, _, devices, err := Start(s.own, s.cfg, push.New)
+	require.NoError(w.t, err)
+	tokens := Tokens{Service: serviceAPNs, Token: token, VoIP: iPhoneVoIP}
+	require.NoError(w.t, devices.Register(w.t.Context(), account, "phone", tokens))
+	require.NoError(w.t, host.Close(w.t.Context()))
+}
+
+func TestNextUserAtAnotherHostGetsNothing(t *testing.T) {
+	withJulietInMemory(t, func(_ *testing.T, w *world) {
+		w.answerNext(down)
+		w.receive(nurse, textHi) // waits for its second try
+		w.registerElsewhere(tybalt, iPhoneToken)
+		for _, content := range []string{textHi, callPropose, callRetract} {
+			w.receive(romeo, content)
+			w.expect(15 * time.Second)
+		}
+		w.registerElsewhere(juliet, iPhoneToken)
+		w.receive(romeo, textHi)
+		w.expect(time.Second, "aa01 text romeo@example.net")
+	})
+}
+
+func withHolders(accounts ...string) func(*setup) {
+	return func(s *setup) {
+		s.own.Holders = func(context.Context, push.Key) ([]string, error) { return accounts, nil }
+	}
+}
+
+func TestTokenReplacedAtAnotherHostStillAlerts(t *testing.T) {
+	for _, holders := range [][]string{nil, {"Juliet@Example.com"}} {
+		withJulietInMemory(t, func(_ *testing.T, w *world) {
+			w.registerElsewhere(juliet, "dd04")
+			w.receive(romeo, textHi)
+			w.one(time.Second)
+		}, withHolders(holders...))
+	}
+}
+
+func TestTooManyHoldersSilenceNobody(t *testing.T) {
+	withJulietInMemory(t, func(_ *testing.T, w *world) {
+		w.receive(romeo, textHi)
+		w.one(time.Second)
+	}, withHolders(juliet, tybalt))
+}
+
+// A breakingStore calls fail instead of List while isBroken is set.
+type breakingStore struct {
+	push.Store
+	isBroken atomic.Bool
+	fail     func(context.Context) error
+}
+
+func (s *breakingStore) wrap(setup *setup) {
+	s.Store = setup.cfg.Store
+	setup.cfg.Store = s
+}
+
+func (s *breakingStore) List(ctx context.Context, account string) ([]push.Registration, error) {
+	if s.isBroken.Load() {
+		return nil, s.fail(ctx)
+	}
+	return s.Store.List(ctx, account)
+}
+
+func TestBrokenStoreDelaysAlertOnlyBriefly(t *testing.T) {
+	for name, fail := range map[string]func(context.Context) error{
+		"fails":  func(context.Context) error { return errDown },
+		"panics": func(context.Context) error { panic(errDown) },
+		"hangs": func(context.Context) error {
+			time.Sleep(time.Hour)
+			return errDown
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			store := &breakingStore{fail: fail}
+			withJulietInMemory(t, func(_ *testing.T, w *world) {
+				store.isBroken.Store(true)
+				defer store.isBroken.Store(false)
+				for _, content := range []string{callPropose, textHi} {
+					w.receive(romeo, content)
+					w.one(100 * time.Millisecond)
+					w.expect(20 * time.Second)
+				}
+			}, store.wrap, withHolders(tybalt))
+		})
+	}
+}
+
+func TestAbandonedReadEndsAfterASecond(t *testing.T) {
+	var hasEnded atomic.Bool
+	store := &breakingStore{fail: func(ctx context.Context) error {
+		<-ctx.Done()
+		hasEnded.Store(true)
+		return ctx.Err()
+	}}
+	withJulietInMemory(t, func(t *testing.T, w *world) {
+		store.isBroken.Store(true)
+		defer store.isBroken.Store(false)
+		w.receive(romeo, textHi)
+		w.one(time.Second / 2)
+		assert.False(t, hasEnded.Load())
+		w.expect(time.Second / 2)
+		assert.True(t, hasEnded.Load())
+	}, store.wrap)
+}
