@@ -113,7 +113,9 @@ func (p *publisher) encode(n *push.Notification, body any) ([]byte, error) {
 	return data, nil
 }
 
-// delay lets n wait until the pause of its device has ended.
+// delay lets n wait until the pause of its device has ended. The library
+// cannot tell this delay from quiet hours, so its metrics do not count n as
+// waiting.
 func (p *publisher) delay(n *push.Notification) {
 	if n.Class == push.ClassUrgent || n.CallEnd {
 		return // a call cannot wait

@@ -699,7 +699,8 @@ func TestWhyNotificationWaits(t *testing.T) {
 		"NotBefore": {
 			cfg: push.Config{Veto: quietHours{}},
 			want: delayed + "01:02:02 UTC, because its own settings said so. " +
-				"Check the user’s quiet hours on the server.",
+				"Check the user’s quiet hours on the server. If the server has an app of its own, " +
+				"it also waits after an error of Google or Apple.",
 		},
 		"no reply yet": {
 			cfg: push.Config{Publisher: push.PublisherFunc(
