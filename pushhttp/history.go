@@ -398,13 +398,14 @@ func (h *History) effects(a *account, at time.Time, number uint64, e *push.Effec
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		h.add(a, at, line{
-			kind:   isChange,
-			number: number,
-			key:    c.Key,
-			reason: c.Reason,
-			text:   cut(c.Detail),
-			change: c.Kind,
-			extra:  c.Session,
+			kind:      isChange,
+			number:    number,
+			key:       c.Key,
+			reason:    c.Reason,
+			text:      cut(c.Detail),
+			change:    c.Kind,
+			extra:     c.Session,
+			requester: a.requesterOf(c),
 		})
 		if c.Kind == push.ChangeDisabled {
 			h.sums.gaveUp(at.UnixNano(), c.Service, a.name+" "+c.Node)
@@ -606,7 +607,8 @@ type line struct {
 	carried uint8
 	// operator is set if an operator switched the device off. The operator's
 	// name is then in the field text.
-	operator bool
+	operator  bool
+	requester requester // change: who has asked for the removal
 
 	// If there is only one verdict and one stanza ID, verdicts uses the memory
 	// of the fields below. This saves allocations.
@@ -952,6 +954,56 @@ func (a *account) latest(k kind, device push.Key) *line {
 		}
 	}
 	return nil
+}
+
+// A requester says who has asked for the removal of a device.
+type requester uint8
+
+const (
+	byNoSession     requester = iota // the server, or the history lacks the request
+	byDevice                         // a session of the device
+	byApp                            // a session that may belong to another device
+	byAppForService                  // like byApp, but the request named no device
+)
+
+// requesterOf returns who has asked for the change c. It has to search for the
+// request, because a removal comes later if the account was not in memory.
+func (a *account) requesterOf(c *push.Change) requester {
+	if c.Reason != push.ReasonDisabledByUser {
+		return byNoSession
+	}
+	request := a.latestDisable(c.Key)
+	isOfSession := func(l *line) bool {
+		return l.kind == isChange && l.key == c.Key && l.extra == request.Session.ID
+	}
+	switch {
+	case request.Session.ID == "":
+		return byNoSession
+	case request.Node == push.Push2Node, slices.ContainsFunc(a.recent(), isOfSession):
+		return byDevice
+	case request.Node == "" && c.Node != "":
+		return byAppForService
+	}
+	return byApp
+}
+
+// latestDisable returns the latest of the recent requests that can have removed
+// a device, or the zero PushDisable.
+func (a *account) latestDisable(device push.Key) push.PushDisable {
+	for _, l := range slices.Backward(a.recent()) {
+		e, ok := l.event.(push.PushDisable)
+		if !ok {
+			continue
+		}
+		matches := e.Names(device)
+		if e.Node == push.Push2Node { // its Service can be empty
+			matches = device.IsPush2()
+		}
+		if matches {
+			return e
+		}
+	}
+	return push.PushDisable{}
 }
 
 // postponed returns the time at which the database failed, if an event of the

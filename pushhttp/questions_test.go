@@ -152,7 +152,7 @@ func TestClicksToAnswers(t *testing.T) {
 			{"Why was nobody notified of Romeo's message?", 2, func(o *operator) {
 				o.lookUp("Romeo@EXAMPLE.com/balcony").click("message")
 			},
-				[]string{"Nobody was notified, because no device of this user had notifications switched on.", "The app on phone switched notifications off at "}},
+				[]string{"Nobody was notified, because no device of this user had notifications switched on.", "This server was asked to switch off phone at "}},
 			{"Is it only she, or everybody?", 0, func(*operator) {}, []string{
 				"7 users are waiting for 2 push services, the first since 15:05",
 				"down.example has not answered since 15:11",
