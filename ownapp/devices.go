@@ -56,10 +56,11 @@ func (d *Devices) isStarted() bool { return d != nil && d.host != nil }
 // Config.SharedTokens is set, it also removes t.Token from all other accounts.
 // If t.Token is new, a notification that waits for the old token is dropped.
 //
-// Once Register has returned, those accounts send the device no further text or
-// call, even from another Host or process. To ensure that, each Host reads the
-// Store before it notifies an app. If that read fails, or takes more than 100
-// milliseconds, the Host sends the notification without the check.
+// Once Register has returned, and while the account has t.Token, the other
+// accounts begin no notification for that token, even at another Host or
+// process. To ensure that, each Host reads the Store before it notifies an app.
+// If that read fails, or takes more than 100 milliseconds, the Host sends the
+// notification without the check.
 //
 // Register continues if ctx ends, so that a lost connection leaves no change
 // half done. It gives up if one of its steps takes 30 seconds. After any error

@@ -2,9 +2,11 @@ package ownapp_test
 
 import (
 	"context"
+	"crypto/rand"
 	"log"
 	"log/slog"
 	"net/http"
+	"strings"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/ownapp"
@@ -13,6 +15,7 @@ import (
 // Your server provides these.
 var (
 	googleToken, appleToken func(context.Context) (string, error)
+	sandboxToken            func(context.Context) (string, error)
 	authenticate            func(*http.Request) (account, device string, err error)
 	mux                     *http.ServeMux
 )
@@ -25,12 +28,16 @@ func ExampleStart() {
 		FCM: []ownapp.App{{
 			Service: "fcm.example.com", AccessToken: googleToken,
 			URL: "https://fcm.googleapis.com/v1/projects/PROJECT/messages:send",
+		}, { // for iPhones that send a token of FCM
+			Service: "fcm-ios.example.com", AccessToken: googleToken,
+			URL:      "https://fcm.googleapis.com/v1/projects/PROJECT/messages:send",
+			BundleID: "com.example.chat",
 		}},
 		APNs: []ownapp.App{{
 			Service: "apns.example.com", AccessToken: appleToken,
 			URL: "https://api.push.apple.com", BundleID: "com.example.chat",
 		}, { // for development builds
-			Service: "apns-sandbox.example.com", AccessToken: appleToken,
+			Service: "apns-sandbox.example.com", AccessToken: sandboxToken,
 			URL: "https://api.sandbox.push.apple.com", BundleID: "com.example.chat",
 		}},
 		Holders: store.Holders,
@@ -41,6 +48,13 @@ func ExampleStart() {
 		}
 		if message, ok := m.Body["message"].(map[string]any); ok {
 			message["data"].(map[string]any)["channel"] = m.Item["kind"]
+		}
+		// FlutterFire and React Native Firebase ignore a tap on an alert
+		// without this field, which only FCM adds. See the method
+		// didReceiveNotificationResponse in FLTFirebaseMessagingPlugin.m and in
+		// RNFBMessaging+UNUserNotificationCenter.m.
+		if strings.HasPrefix(m.Notification.Service, "apns") {
+			m.Body["gcm.message_id"] = rand.Text()
 		}
 	}
 	cfg := push.Config{Host: "example.com", Store: store, Logger: slog.Default()}
