@@ -71,3 +71,22 @@ func TestOtherServiceReachesNoVendor(t *testing.T) {
 		w.expect(time.Second)
 	})
 }
+
+// A host that sets Until may be unable to keep the session for longer.
+func TestNewTokenKeepsEndOfSession(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		s := push.SessionID{Account: juliet, ID: "s1"}
+		for _, ev := range []push.Event{
+			push.SessionOpen{Session: s, Client: "phone"},
+			push.HibernationStart{Session: s, Until: time.Now().Add(time.Minute)},
+			push.PushEnable{Session: push.SessionID{Account: juliet}, Key: iPhone, Client: "phone"},
+		} {
+			_, err := w.engine.Handle(t.Context(), ev)
+			require.NoError(t, err)
+		}
+		w.after(time.Hour)
+		status, err := w.engine.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		assert.Empty(t, status.Sessions)
+	})
+}
