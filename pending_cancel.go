@@ -188,6 +188,7 @@ func (r *registration) addDelivery(hashes stanzaHashes, now time.Time) *delivery
 	if len(r.deliveries) >= maxDeliveries {
 		r.dropOldestDeliveries(maxDeliveries / 4)
 	}
+	r.deliveries = seen.Grown(r.deliveries)
 	r.deliveries = append(r.deliveries, delivery{stanzaHashes: hashes, at: toSeconds(now)})
 	return &r.deliveries[len(r.deliveries)-1]
 }
@@ -350,12 +351,7 @@ func (r *registration) pruneDeliveries(now time.Time, maxAge time.Duration) {
 	r.deliveries = slices.DeleteFunc(r.deliveries, func(d delivery) bool {
 		return now.Sub(d.at.Time()) > maxAge
 	})
-	if len(r.deliveries) < cap(r.deliveries)/4 { // a burst must not keep its memory
-		r.deliveries = slices.Clone(r.deliveries)
-	}
-	if len(r.deliveries) == 0 {
-		r.deliveries = nil
-	}
+	r.deliveries = seen.Shrunk(r.deliveries)
 }
 
 // This part withdraws the notifications of messages that the user has read.

@@ -57,8 +57,8 @@ type Memory struct {
 	hashIndex *tableIndex
 }
 
-// tableIndex finds the entry with a given hash. When half of the entries have
-// been removed, or half of the table is full, the list and the table are
+// tableIndex finds the entry with a given hash. When an eighth of the entries
+// have been removed, or half of the table is full, the list and the table are
 // rebuilt without the removed entries.
 type tableIndex struct {
 	oldest  int // position of the oldest entry that has not been removed
@@ -145,12 +145,10 @@ func (m *Memory) Add(hash uint64, flags Flags, now time.Time, limit int) (oldest
 	if m.Len() >= limit {
 		oldest = m.removeOldest()
 	}
-	if len(m.entries) >= maxLinear {
-		m.hashIndex = m.indexWithRoom()
+	if len(m.entries) >= maxLinear && !m.hasGoodIndex() {
+		m.rebuild()
 	}
-	if len(m.entries) == cap(m.entries) {
-		m.entries = Grown(m.entries)
-	}
+	m.entries = Grown(m.entries)
 	m.entries = append(m.entries, Stanza{Hash: hash, Flags: flags, At: UnixSeconds(now.Unix())})
 	if m.hashIndex != nil {
 		m.hashIndex.table[m.slot(hash)] = uint32(len(m.entries))
@@ -158,20 +156,22 @@ func (m *Memory) Add(hash uint64, flags Flags, now time.Time, limit int) (oldest
 	return oldest
 }
 
-// indexWithRoom returns an index with room for another entry. If necessary, it
-// rebuilds the list and the table.
-func (m *Memory) indexWithRoom() *tableIndex {
+// hasGoodIndex reports whether m has an index that need not be rebuilt.
+func (m *Memory) hasGoodIndex() bool {
 	x := m.hashIndex
-	if x != nil && 2*len(m.entries) < len(x.table) && 2*x.removed <= len(m.entries) {
-		return x
-	}
-	if x != nil {
-		m.entries = slices.DeleteFunc(m.entries, func(s Stanza) bool { return s.Hash == 0 })
-	}
+	return x != nil && 2*len(m.entries) < len(x.table) && 8*x.removed <= len(m.entries)
+}
+
+// rebuild frees the memory of the removed entries, and makes an index with room
+// for some more.
+func (m *Memory) rebuild() {
+	m.entries = slices.DeleteFunc(m.entries, func(s Stanza) bool { return s.Hash == 0 })
+	m.entries = Shrunk(m.entries)
 	size := 4 * maxLinear
-	for size < 4*len(m.entries) {
+	for size < 2*withRoom(len(m.entries)) {
 		size *= 2
 	}
+	x := m.hashIndex
 	if x == nil || len(x.table) != size {
 		x = &tableIndex{table: make([]uint32, size)}
 	} else {
@@ -183,7 +183,6 @@ func (m *Memory) indexWithRoom() *tableIndex {
 	for i, s := range m.entries {
 		x.table[m.slot(s.Hash)] = uint32(i + 1)
 	}
-	return x
 }
 
 // removeOldest removes and returns the oldest entry.
@@ -232,6 +231,9 @@ func (m *Memory) Prune(now time.Time, maxAge time.Duration) (counted int32) {
 	if m.Len() == 0 {
 		*m = Memory{}
 	}
+	if m.hashIndex != nil && !m.hasGoodIndex() {
+		m.rebuild()
+	}
 	return counted
 }
 
@@ -242,14 +244,33 @@ func (m *Memory) oldest() *Stanza {
 	return &m.entries[m.hashIndex.oldest]
 }
 
-// Grown returns a copy of a full list with room for a few more elements. If the
-// list is empty or long, Grown returns the list itself, so that append doubles
-// its capacity. For short lists, which most accounts have, doubling would waste
-// memory.
+// Grown returns list if it has room for another element. Otherwise it returns a
+// copy with room for a few more. Each account has several such lists, and they
+// would waste much memory if append doubled them.
 func Grown[T any](list []T) []T {
-	n := len(list)
-	if n == 0 || n >= maxLinear {
+	if len(list) == 0 || len(list) < cap(list) {
 		return list
 	}
-	return append(make([]T, 0, n/4*4+4), list...)
+	return copyWithRoom(list)
 }
+
+// Shrunk returns list, or a smaller copy if much of its capacity is unused.
+func Shrunk[T any](list []T) []T {
+	if len(list) == 0 {
+		return nil
+	}
+	// The runtime rounds a capacity up, by less than a fifth.
+	if needed := withRoom(len(list)); cap(list) <= needed+needed/5 {
+		return list
+	}
+	return copyWithRoom(list)
+}
+
+// copyWithRoom returns a copy of list with room for a few more elements.
+func copyWithRoom[T any](list []T) []T {
+	// Unlike make, Grow uses the whole block that the runtime allocates.
+	return append(slices.Grow([]T(nil), withRoom(len(list))), list...)
+}
+
+// withRoom returns the capacity for a list of n elements.
+func withRoom(n int) int { return (n+n/16)/4*4 + 4 }

@@ -1,0 +1,127 @@
+package push
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/internal/seen"
+)
+
+// This file forgets old stanzas.
+//
+// While an account has a session, its records of stanzas expire after
+// Policy.RememberFor plus Policy.MaxResume. Prune runs once in that time, so it
+// can leave a record for twice as long. That helps a message that is stuck in a
+// queue, which would alert again without its record. If all queues are known to
+// be empty, pruneDelivered does not wait for Prune.
+
+// Prune forgets stanzas that can no longer notify again, and reports whether
+// the account is Idle. Stanzas of a hibernated session are remembered for some
+// time after the session has ended. The host may then store them offline, which
+// must not notify the device again.
+func (a *Account) Prune(now time.Time) bool {
+	a.ensurePolicy()
+	age := a.policy.RememberFor
+	// For some time after the end of a session, the host may raise other events
+	// for its unacknowledged stanzas.
+	if len(a.sessions) > 0 || a.sessionJustEnded(now) {
+		age += a.policy.MaxResume
+	}
+	for _, r := range a.regs {
+		// Pending stanzas must be remembered, so that they are not added twice.
+		if !r.pace.pending() {
+			r.unread -= r.notified.Prune(now, age)
+		}
+		r.pruneSeries(now, age)
+		r.pruneRare()
+		r.pruneMissing(now)
+		r.pruneDeliveries(now, age)
+	}
+	a.pruneCalls(now, age)
+	a.pruneDrafted(now, age)
+	a.pruneChats(now)
+	return a.Idle(now)
+}
+
+// sessionJustEnded reports whether a session has ended within
+// Policy.RememberFor.
+func (a *Account) sessionJustEnded(now time.Time) bool {
+	return a.lastSessionEnd != 0 && now.Sub(a.lastSessionEnd.time()) < a.policy.RememberFor
+}
+
+// NextPrune returns a time after now at which to call Prune, or zero if that is
+// not necessary. The result can change with every call of Handle, Due, Begin,
+// End and Prune.
+//
+// Later Decisions can depend on what Prune has forgotten. An Engine calls Prune
+// at the earliest result of NextPrune since its previous call of Prune. A
+// caller that does the same gets the same Decisions.
+func (a *Account) NextPrune(now time.Time) time.Time {
+	if idle, ok := a.idleAt(); ok {
+		if now.Before(idle) {
+			return idle
+		}
+		return time.Time{}
+	}
+	if a.lastRemembered == 0 {
+		return time.Time{}
+	}
+	// The additional second is needed because some times are rounded to
+	// seconds.
+	at := a.lastRemembered.time().Add(a.policy.RememberFor + a.policy.MaxResume + time.Second)
+	if now.Before(at) {
+		return at
+	}
+	return time.Time{}
+}
+
+// pruneDelivered forgets the expired stanzas of the devices that have a
+// session, if no queue can contain one of these stanzas.
+func (a *Account) pruneDelivered(now time.Time) {
+	if a.mayHaveQueued(now) {
+		return
+	}
+	maxAge := a.policy.RememberFor + a.policy.MaxResume
+	for _, s := range a.sessions {
+		if r := s.bound; r != nil && !r.pace.pending() {
+			a.pruneNotified(r, now, maxAge)
+			r.pruneDeliveries(now, maxAge)
+		}
+	}
+}
+
+// mayHaveQueued reports whether the host may still report an old stanza as
+// unacknowledged, or store it offline.
+func (a *Account) mayHaveQueued(now time.Time) bool {
+	for _, s := range a.sessions {
+		if !s.queueIsEmpty {
+			return true
+		}
+	}
+	// The server delivers an open request at each login (RFC 6121 §3.1.3).
+	return a.sessionJustEnded(now) || slices.ContainsFunc(a.recent, recentStanza.isRequest)
+}
+
+// pruneNotified lets r forget the stanzas that are older than maxAge. Unlike
+// pruneRecent, it removes only their entries from a.recent, because the others
+// can be seconds old.
+func (a *Account) pruneNotified(r *registration, now time.Time, maxAge time.Duration) {
+	var buf [16]uint64
+	expired := buf[:0]
+	for s := range r.notified.All() {
+		if age(s, now) <= maxAge {
+			break
+		}
+		expired = append(expired, s.Hash)
+	}
+	if len(expired) == 0 {
+		return
+	}
+	slices.Sort(expired)
+	r.unread -= r.notified.Prune(now, maxAge)
+	a.recent = slices.DeleteFunc(a.recent, func(n recentStanza) bool {
+		_, isExpired := slices.BinarySearch(expired, n.hash)
+		return isExpired && !a.hasNotifiedOf(n.hash)
+	})
+	a.recent = seen.Shrunk(a.recent)
+}
