@@ -83,8 +83,12 @@ func (a *Account) pruneDelivered(now time.Time) {
 	}
 	maxAge := a.policy.RememberFor + a.policy.MaxResume
 	for _, s := range a.sessions {
-		if r := s.bound; r != nil && !r.pace.pending() {
-			a.pruneNotified(r, now, maxAge)
+		r := s.bound
+		if r == nil || r.pace.pending() {
+			continue
+		}
+		a.pruneNotified(r, now, maxAge)
+		if len(r.deliveries) > 0 && now.Sub(r.deliveries[0].at.Time()) > maxAge {
 			r.pruneDeliveries(now, maxAge)
 		}
 	}

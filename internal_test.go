@@ -752,6 +752,87 @@ func TestSnapshotFields(t *testing.T) {
 		&text{at: 50, hash: 16, sender: "romeo@example.net"})
 }
 
+// accountWithDeliveries returns an account with random deliveries, most of
+// which have notified their device.
+func accountWithDeliveries(seed uint64) *Account {
+	random := rand.New(rand.NewPCG(seed, 0))
+	reasons := []Reason{ReasonRead, ReasonRetracted, ReasonAcknowledged, ReasonEcho}
+	a := accountWithKeys(2)
+	a.hashKey = seen.Key{1, 2}
+	for range 50 {
+		h := stanzaHashes{hash: random.Uint64() &^ seen.SpareBits}
+		h.chat = shorten(random.Uint64())
+		h.message = shorten(random.Uint64())
+		at := time.Unix(1e9+random.Int64N(1000), 0)
+		place := random.IntN(len(a.recent) + 1)
+		a.recent = slices.Insert(a.recent, place, recentStanza{stanzaHashes: h})
+		for _, r := range a.regs {
+			d := r.addDelivery(h, at)
+			switch random.IntN(16) {
+			case 0:
+				continue
+			case 1:
+				d.message += 2
+			case 2:
+				d.waits = true
+			case 3:
+				d.toOtherClient = true
+			case 4, 5:
+				d.obsolete = reasons[random.IntN(len(reasons))]
+			}
+			r.notified.Add(h.hash, 0, at, 1024)
+		}
+	}
+	return a
+}
+
+// A snapshot for the Keeper is shorter, and describes the same account. A
+// version without its references can read the rest.
+func TestSnapshotForKeeper(t *testing.T) {
+	all := sections
+	defer func() { sections = all }()
+	older := slices.DeleteFunc(slices.Clone(all), func(s section) bool { return s.tag == 109 })
+	for seed := range uint64(100) {
+		sections = all
+		a := accountWithDeliveries(seed)
+		long, _ := a.MarshalBinary()
+		short := a.snapshotForKeeper()
+		if len(short) > len(long)*5/6 {
+			t.Errorf("seed %d: %d instead of %d bytes", seed, len(short), len(long))
+		}
+		b, err := RestoreAccount(testAccount, a.policy, short)
+		if err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+		expect(t, fmt.Sprint("seed ", seed), b, a)
+
+		sections = older
+		if _, err := RestoreAccount(testAccount, a.policy, short); err != nil {
+			t.Errorf("seed %d, without the references: %v", seed, err)
+		}
+	}
+}
+
+// FuzzDeliveryRefs reads any section of references. A valid one keeps the
+// deliveries that the account already has.
+func FuzzDeliveryRefs(f *testing.F) {
+	f.Add([]byte{0, 1, 0, 0, 0, 0})
+	f.Add([]byte{0, 1, 51, 0, 0, 0})  // after more deliveries than there are
+	f.Add([]byte{0, 1, 0, 1, 0, 0})   // to the entry -1
+	f.Add([]byte{0, 1, 0, 100, 0, 0}) // to the entry after the last
+	f.Fuzz(func(t *testing.T, data []byte) {
+		a := accountWithDeliveries(0)
+		before := a.regs[0].deliveries
+		c := &codec{b: data, reading: true}
+		codeDeliveryRefs(c, a)
+		for _, d := range before {
+			if c.err == nil && !slices.Contains(a.regs[0].deliveries, d) {
+				t.Fatalf("the delivery %v is lost", d)
+			}
+		}
+	})
+}
+
 // TestSnapshotOmitsEmptyState checks that a snapshot contains no state of
 // registrations and sessions without any.
 func TestSnapshotOmitsEmptyState(t *testing.T) {

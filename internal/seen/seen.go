@@ -68,8 +68,9 @@ type tableIndex struct {
 	table []uint32
 }
 
-// maxLinear is the length of the longest list that is searched linearly.
-const maxLinear = 16
+// maxLinear is the length of the longest list that is searched linearly. An
+// index would make such a list almost twice as large.
+const maxLinear = 256
 
 // Find returns the entry with the given hash, or nil if there is none. The
 // result is valid until the next call of Add, Forget or Prune.
@@ -162,11 +163,15 @@ func (m *Memory) hasGoodIndex() bool {
 	return x != nil && 2*len(m.entries) < len(x.table) && 8*x.removed <= len(m.entries)
 }
 
-// rebuild frees the memory of the removed entries, and makes an index with room
-// for some more.
+// rebuild frees the memory of the removed entries. If the list is long, rebuild
+// makes an index with room for some more.
 func (m *Memory) rebuild() {
 	m.entries = slices.DeleteFunc(m.entries, func(s Stanza) bool { return s.Hash == 0 })
 	m.entries = Shrunk(m.entries)
+	if len(m.entries) < maxLinear {
+		m.hashIndex = nil
+		return
+	}
 	size := 4 * maxLinear
 	for size < 2*withRoom(len(m.entries)) {
 		size *= 2
@@ -228,10 +233,7 @@ func (m *Memory) Prune(now time.Time, maxAge time.Duration) (counted int32) {
 			counted++
 		}
 	}
-	if m.Len() == 0 {
-		*m = Memory{}
-	}
-	if m.hashIndex != nil && !m.hasGoodIndex() {
+	if !m.hasGoodIndex() {
 		m.rebuild()
 	}
 	return counted

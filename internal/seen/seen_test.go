@@ -12,20 +12,25 @@ import (
 // TestMemory compares a Memory with a list, while entries are added, removed
 // and expire. The number of entries is sometimes large enough for an index.
 func TestMemory(t *testing.T) {
-	for seed := range uint64(50) {
+	const hashes = 4 * maxLinear
+	const maxAge = 5 * maxLinear * time.Second
+	for seed := range uint64(12) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		var m Memory
 		var model []Stanza
 		now := time.Unix(1e9, 0)
-		limit := 1 + r.IntN(60)
+		limit := 1 + r.IntN(3*maxLinear)
 		find := func(h uint64) int {
 			return slices.IndexFunc(model, func(s Stanza) bool { return s.Hash == h })
 		}
-		for range 600 {
-			h := uint64(1+r.IntN(90)) << 3
+		for step := range 12 * maxLinear {
+			h := uint64(1+r.IntN(hashes)) << 3
 			switch r.IntN(8) {
 			case 0:
 				now = now.Add(time.Duration(r.IntN(20)) * time.Second)
+				if r.IntN(200) == 0 {
+					now = now.Add(maxAge * 3 / 4)
+				}
 			case 1:
 				m.Forget(h)
 				if i := find(h); i >= 0 {
@@ -33,11 +38,11 @@ func TestMemory(t *testing.T) {
 				}
 			case 2:
 				counted := int32(0)
-				for len(model) > 0 && now.Sub(time.Unix(int64(model[0].At), 0)) > 60*time.Second {
+				for len(model) > 0 && now.Sub(time.Unix(int64(model[0].At), 0)) > maxAge {
 					counted += int32(model[0].Flags & Unread)
 					model = model[1:]
 				}
-				require.Equal(t, counted, m.Prune(now, 60*time.Second),
+				require.Equal(t, counted, m.Prune(now, maxAge),
 					"Prune returned a wrong number of counted entries")
 			default:
 				if find(h) >= 0 {
@@ -68,7 +73,7 @@ func TestMemory(t *testing.T) {
 					"the index is more than half full")
 				require.LessOrEqual(t, len(x.table), max(8*2*limit, 4*maxLinear))
 			}
-			for n := range uint64(91) {
+			for n := uint64(step % 64); n <= hashes; n += 64 {
 				h := n<<3 + 8
 				s, i := m.Find(h), find(h)
 				if (i >= 0) != (s != nil) || m.Has(h) != (s != nil) || s != nil && model[i] != *s {
