@@ -310,6 +310,11 @@ func (en *entry) addSizes(sizes map[string]int) {
 	if en.stored.isBusy() || en.stored.updateAt != 0 {
 		sizes["snapshots"]++
 	}
+	if en.isKnownAsKept() {
+		if _, sum := en.snapshot(); sum != en.stored.checksum {
+			sizes["unnoticed changes"]++ // see entry.unchanged
+		}
+	}
 	sizes["chats"] += len(en.recent)
 	if en.chats != nil {
 		sizes["chats"] += len(en.chats.answers)

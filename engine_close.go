@@ -316,6 +316,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 		// A needless flush would make the stored snapshot outdated.
 		if e.keeper == nil || slices.ContainsFunc(en.regs, (*registration).needsFlush) {
 			en.flush(now, flushOptions{quiet: e.keeper == nil, refused: refused})
+			en.unchanged = false
 		}
 		e.reschedule(en)
 		s.mu.Unlock()
@@ -374,13 +375,24 @@ func (e *Engine) eachShard(f func(s *shard)) {
 	}
 }
 
+// compareTime is how long removeAccounts encodes accounts to compare them with
+// their snapshots. After that, a snapshot that may be outdated counts as such.
+const compareTime = 20 * time.Millisecond
+
 // removeAccounts removes all accounts from memory. It returns an *UnsentError
 // if anything is lost with them, and otherwise nil.
 func (e *Engine) removeAccounts() error {
 	lost := UnsentError{unkept: int(e.restoring.replaced.Load())}
+	var spent time.Duration
 	for en := range e.accounts {
 		lost.Undecided = append(lost.Undecided, e.dropDeferred(en)...)
-		if !en.isSnapshotCurrent() {
+		isKept := en.isKnownAsKept()
+		if !isKept && en.stored.exists && spent < compareTime {
+			began := time.Now()
+			isKept = en.isSnapshotCurrent()
+			spent += time.Since(began)
+		}
+		if !isKept {
 			if (en.stored.exists || e.keeper != nil && e.needsSnapshot(en)) && !en.hasUnsent() {
 				lost.unkept++
 			}

@@ -332,8 +332,10 @@ func (e *Engine) dispatchDue(en *entry, now time.Time, eff *Effects) {
 }
 
 // applyEffects passes Advice to the host, and removed registrations to the
-// Dispatcher. The shard's mu must be held.
+// Dispatcher. It is called whenever the account may have changed, even if eff
+// is empty. The shard's mu must be held.
 func (e *Engine) applyEffects(en *entry, now time.Time, eff *Effects) {
+	en.unchanged = false
 	for _, a := range eff.Advice {
 		e.advise(a)
 	}

@@ -84,6 +84,7 @@ func (e *Engine) replacePolicy(p Policy) (changed bool, err error) {
 	for i := range e.shards {
 		for _, en := range e.shards[i].accounts.All() {
 			en.changePolicy(resolved)
+			en.unchanged = false
 		}
 	}
 	e.reportPolicy(p, changes)

@@ -91,6 +91,10 @@ type entry struct {
 	restored bool
 	// inWakeReads is set while the account waits in Engine.wakeReads.
 	inWakeReads bool
+	// unchanged is set if the account is still as keepCall has last encoded it.
+	// Close has no time to encode all accounts again. Code that changes the
+	// account must reset the field, which applyEffects does.
+	unchanged bool
 	// writeSlot is set while the next round of writes waits in Engine.writes.
 	// In a burst, most accounts can wait, so they need no storeQueue for that.
 	writeSlot *line.Task

@@ -318,6 +318,13 @@ func (u *user) checkReadIsNeeded() {
 	}
 }
 
+// checkSnapshots checks that the snapshots which Close would skip are current.
+func (s *server) checkSnapshots() {
+	if n := probe.Sizes(s.process.engine)["unnoticed changes"]; n > 0 {
+		s.breaks(nil, "an orderly stop loses nothing", "%d snapshots are outdated", n)
+	}
+}
+
 // checkIdle is called when no user has had a session or a message for a week.
 func (s *server) checkIdle() {
 	p := s.process
