@@ -440,10 +440,28 @@ func slipOf(ev Event, d *Decision) string {
 	switch {
 	case (isUnknown || enables) && addr.IsMisspelled(d.Account):
 		return slipAccount
+	case removesDevices(ev) && len(d.Changes) == 0 && !isPreparedAccount(d.Account):
+		return slipAccount
 	case needsSession && (d.Reason == ReasonUnknownSession || lacksSession(ev)):
 		return slipSession
 	}
 	return ""
+}
+
+// removesDevices reports whether ev asks to remove registrations.
+func removesDevices(ev Event) bool {
+	switch ev.(type) {
+	case PushDisable, AffiliationNone, AccountRemoved:
+		return true
+	default:
+		return false
+	}
+}
+
+// isPreparedAccount reports whether name is a bare JID in prepared form. It can
+// allocate, so it is only for rare events.
+func isPreparedAccount(name string) bool {
+	return !addr.IsMisspelled(name) && addr.Spelled(name) == name
 }
 
 func lacksSession(ev Event) bool {

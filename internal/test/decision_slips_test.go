@@ -123,6 +123,26 @@ func TestSlips(t *testing.T) {
 	})
 }
 
+func TestSlipOfRemoval(t *testing.T) {
+	for account, detail := range map[string]string{
+		"Juliet@example.com":           "not a bare JID",
+		juliet + "/phone":              "not a bare JID",
+		"juliet@xn--bcher-kva.example": "not a bare JID",
+		juliet:                         "",
+		nurse:                          "",
+	} {
+		for _, ev := range []Event{
+			AccountRemoved{Account: account},
+			PushDisable{Session: SessionID{Account: account}, Key: phone},
+			AffiliationNone{Account: account, Key: phone},
+		} {
+			t.Run(ev.Name()+" "+account, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { checkSlip(t, []Event{ev}, "", detail) })
+			})
+		}
+	}
+}
+
 // checkSlip raises the events, and checks the results of the last one.
 func checkSlip(t *testing.T, events []Event, class, detail string) {
 	var svc double.Publisher
