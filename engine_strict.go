@@ -101,6 +101,8 @@ type strictChecker struct {
 	anyReply   bool   // a reply of a push service has reached the Engine
 	unanswered int    // publishes without a reply, while anyReply is not set
 	lastError  string // the Publisher's error for the last of them
+	// anySpelling is set if a removal may spell its account in any way.
+	anySpelling bool
 }
 
 // slowHook identifies the calls of a hook for an account.
@@ -181,8 +183,8 @@ func newStrict(p *Policy) *strictChecker {
 }
 
 // account returns what s remembers of the account with a JID in prepared form.
-// The argument name is how the host has written it. s.mu must be held.
-func (s *strictChecker) account(jid, name string) *strictAccount {
+// s.mu must be held.
+func (s *strictChecker) account(jid string) *strictAccount {
 	if a := s.accounts[jid]; a != nil {
 		return a
 	}
@@ -190,7 +192,6 @@ func (s *strictChecker) account(jid, name string) *strictAccount {
 		clear(s.accounts)
 	}
 	a := &strictAccount{
-		name:       name,
 		sessions:   make(map[string]*strictSession),
 		texts:      make(map[string]uint64),
 		messageIDs: make(map[uint64][]usedID),
@@ -318,7 +319,7 @@ func (s *strictChecker) check(ev Event, d *Decision) misuseTexts {
 		subject:     ev.Subject(),
 		jid:         accountJID(ev),
 	}
-	c.account = s.account(c.jid, c.subject.Account)
+	c.account = s.account(c.jid)
 	c.session = c.account.sessions[c.subject.ID]
 
 	c.checkAccount()
@@ -342,6 +343,12 @@ func (s *strictChecker) check(ev Event, d *Decision) misuseTexts {
 func (c *eventCheck) checkAccount() {
 	name := c.subject.Account
 	c.checkJID("its account", name)
+	if c.checker.anySpelling && removesDevices(c.ev) {
+		return
+	}
+	if c.account.name == "" {
+		c.account.name = name
+	}
 	if addr.Bare(name) != name {
 		c.report("jid", "its account %q has a resource; use the bare JID", cutJID(name))
 	}
@@ -521,13 +528,25 @@ func (c *eventCheck) checkAddresses(st *Stanza) {
 	switch to := addr.Bare(st.To); {
 	case to == "" || to == c.jid || to == addr.Domain(c.jid) || addr.Bare(st.From) == c.jid:
 	case st.From == "":
-		c.report("account", "a stanza from account %q to %q has no From; "+
-			"set it to the client's full JID; "+
-			"otherwise the user's own messages are not recognised", cutJID(c.jid), cutJID(to))
+		c.report("account", "the %s to %q in the event %s (%s of package pushhost) has no From; "+
+			"set it to the sender's full JID; otherwise the user's own stanzas are not recognised",
+			st.Kind, cutJID(to), c.ev.Name(), hostCallOf(c.ev))
 	default:
 		c.report("account", "a stanza to %q was raised for account %q; raise the event for "+
 			"the account whose archive, queue or offline storage contains the stanza",
 			cutJID(to), cutJID(c.jid))
+	}
+}
+
+// hostCallOf returns the call in which package pushhost gets the stanzas of ev.
+func hostCallOf(ev Event) string {
+	switch ev.(type) {
+	case ArchiveAdded, RoomMessage:
+		return "Host.Message"
+	case Offline:
+		return "Host.Offline"
+	default:
+		return "Session.ToClient"
 	}
 }
 
@@ -597,7 +616,22 @@ func (c *eventCheck) checkIDIsUnique(st *Stanza) {
 	texts[st.ID] = sum
 }
 
+// allowAnySpelling implements probe.AllowAnySpelling.
+func (e *Engine) allowAnySpelling() {
+	if e == nil || e.strict == nil {
+		return
+	}
+	e.strict.mu.Lock()
+	defer e.strict.mu.Unlock()
+	e.strict.anySpelling = true
+}
+
 func init() {
+	probe.AllowAnySpelling = func(engine any) {
+		if e, ok := engine.(interface{ allowAnySpelling() }); ok {
+			e.allowAnySpelling()
+		}
+	}
 	probe.NoteSlip = func(dispatcher, event any, account string) string {
 		d := Decision{Account: account, Reason: ReasonNoRegistration}
 		d.Detail = slipOf(event.(Event), &d)

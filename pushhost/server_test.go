@@ -224,6 +224,9 @@ func (s *server) Route(data []byte) {
 	isLeftOut := st.Type == push.MessageGroupchat && s.mistake == "Message not for remote rooms"
 	if st.Kind == push.KindMessage && !isLeftOut {
 		var report func()
+		if st.Type == push.MessageGroupchat && s.mistake == "room's copy without to" {
+			data = bytes.Replace(data, []byte(` to="`+st.To+`"`), nil, 1)
+		}
 		if data, report = s.archive(account, &st, data); s.archiveLast {
 			defer report()
 		} else {
@@ -288,6 +291,9 @@ func (s *server) Say(account string, joined []pushtest.Device, message []byte) {
 			d.send(fmt.Appendf(nil,
 				`<presence from="%s/juliet"%s><x xmlns="http://jabber.org/protocol/muc#user">`+
 					`<status code="110"/></x></presence>`, room, typ))
+		}
+		if typ == "" && s.mistake == "Message for greetings" {
+			s.host.Message(account, "", greetingOf(room, d.jid))
 		}
 	}
 	message = bytes.Replace(message, []byte("<message"),
@@ -473,6 +479,26 @@ func TestIntegrationNamesTheStep(t *testing.T) {
 				isHint := strings.HasPrefix(c.want, "(")
 				require.Equal(t, isHint, strings.Contains(got, "check that the server"), got)
 			})
+		})
+	}
+}
+
+// TestIntegrationGivesHints makes mistakes whose signs a correct server can
+// show too.
+func TestIntegrationGivesHints(t *testing.T) {
+	for mistake, want := range map[string]string{
+		"room's copy without to": "Message-to",
+		"Message for greetings":  "Message-greeting",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var s *server
+			pushtest.Integration(&failures{TB: t},
+				func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+					s = newServer(t, build{mistake: mistake}, true, service)
+					return s.suite()
+				})
+			require.NoError(t, s.host.Close(t.Context()))
+			require.Equal(t, want, hintsIn(&s.log))
 		})
 	}
 }

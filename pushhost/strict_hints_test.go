@@ -261,6 +261,13 @@ func TestHintOfUnreportedRoom(t *testing.T) {
 	})
 }
 
+// phoneJoins logs the phone in, and lets it join a room.
+func (w *world) phoneJoins(room, affiliation string) {
+	w.login("phone").ToClient(el(`<presence from="%s/juliet">`+
+		`<x xmlns="http://jabber.org/protocol/muc#user">`+
+		`<item affiliation="%s"/><status code="110"/></x></presence>`, room, affiliation))
+}
+
 func TestHintOfMissingMemberCopy(t *testing.T) {
 	const (
 		own   = "family@rooms.example.com"
@@ -269,9 +276,7 @@ func TestHintOfMissingMemberCopy(t *testing.T) {
 	// reports lets the phone join a room, and reports the given copies.
 	reports := func(room, affiliation string, copies ...string) func(w *world) {
 		return func(w *world) {
-			w.login("phone").ToClient(el(`<presence from="%s/juliet">`+
-				`<x xmlns="http://jabber.org/protocol/muc#user">`+
-				`<item affiliation="%s"/><status code="110"/></x></presence>`, room, affiliation))
+			w.phoneJoins(room, affiliation)
 			for _, to := range copies {
 				w.Message(juliet, "", romeoInRoom(room, to))
 				time.Sleep(time.Second)
@@ -318,5 +323,50 @@ func TestHintOfMissingJoin(t *testing.T) {
 			w.login("phone")
 			w.Message(juliet, "", line)
 		}},
+	})
+}
+
+func TestHintOfMissingTo(t *testing.T) {
+	const own = "family@rooms.example.com"
+	reports := func(room, affiliation, to string) func(w *world) {
+		return func(w *world) {
+			w.phoneJoins(room, affiliation)
+			w.Message(juliet, "", romeoInRoom(room, to))
+		}
+	}
+	playForHints(t, []strictStory{
+		{"another server's room", "Message-to", reports(room, "member", "")},
+		{"a guest", "Message-to", reports(own, "none", "")},
+		{"a member", "", reports(own, "member", "")},
+		{"to the bare JID", "", reports(room, "member", juliet)},
+		{"nobody has joined", "", func(w *world) { w.Message(juliet, "", romeoInRoom(room, "")) }},
+	})
+}
+
+// greetingOf returns a text from the bare JID of a room.
+func greetingOf(room, to string) pushhost.XML {
+	return el(`<message type="groupchat" from="%s" to="%s">%s</message>`, room, to, bodyHi)
+}
+
+func TestHintOfGreeting(t *testing.T) {
+	const (
+		own   = "family@rooms.example.com"
+		phone = juliet + "/phone"
+	)
+	reports := func(room string, delay time.Duration, message pushhost.XML) func(w *world) {
+		return func(w *world) {
+			w.phoneJoins(room, "member")
+			time.Sleep(delay)
+			w.Message(juliet, "", message)
+		}
+	}
+	subject := el(`<message type="groupchat" from="%s" to="%s"><subject/></message>`, own, phone)
+	playForHints(t, []strictStory{
+		{"after the join", "Message-greeting", reports(own, 0, greetingOf(own, phone))},
+		{"before the join", "Message-greeting", reports(room, 0, greetingOf(own, phone))},
+		{"a later announcement", "", reports(own, time.Minute, greetingOf(own, phone))},
+		{"another server's room", "", reports(room, 0, greetingOf(room, phone))},
+		{"history", "", reports(own, 0, withChild(greetingOf(own, phone), serverDelay))},
+		{"the subject", "", reports(own, 0, subject)},
 	})
 }

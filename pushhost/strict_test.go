@@ -1032,3 +1032,13 @@ func TestMovedSessionIsFreed(t *testing.T) {
 		require.Nil(w, moved.Value())
 	})
 }
+
+func TestStrictNamesStanzaWithoutFrom(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(el(`<presence to="%s/juliet"/>`, room))
+		s.Disconnected()
+		require.Regexp(w, "the presence to .*Session.ToClient.* has no From", w.Close(w.Context()))
+		w.start()
+	})
+}

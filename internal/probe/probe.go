@@ -1,15 +1,7 @@
 // Package probe gives other packages of this repository access to unexported
 // parts of the packages push and pushhost. An exported method would become API
 // that has to stay, and a file export_test.go serves only the tests of its own
-// folder. These are the users:
-//
-//   - Package pushhost calls OvertakesReads.
-//   - Package cluster/jetstream and its partitions call NoteSlip.
-//   - Package trace calls Lane for a replay, and so do the rules' scenarios.
-//   - Package trace calls SetPolicy for a replay.
-//   - Package webpush calls StandIn.
-//   - pushtest.Integration and the tests of pushhost call Watch.
-//   - The tests in internal/test call Sizes.
+// folder.
 //
 // Package push imports probe, so probe cannot import push. That is why some
 // functions are variables, with arguments of type any.
@@ -54,6 +46,12 @@ var Lane func(account any, service, node string, now time.Time) sendqueue.Lane
 // push.Event whose account has no registration, and lets a *push.Dispatcher log
 // it once. The dispatcher can be nil. Package push sets this variable.
 var NoteSlip func(dispatcher, event any, account string) string
+
+// AllowAnySpelling lets Config.Strict accept any spelling of the account in a
+// removal, because package pushhost makes it for the prepared spelling too. It
+// does nothing unless engine is or embeds a *push.Engine. Package push sets
+// this variable.
+var AllowAnySpelling func(engine any)
 
 // SetPolicy gives a *push.Account another *push.Policy, as Engine.SetPolicy
 // does. Package push sets this variable.

@@ -20,6 +20,9 @@ type Host interface {
 	Engine
 	// Calls returns the calls that the server has made for an account.
 	Calls(account string) Calls
+	// HasSeenRefusal reports whether FromClient has got a presence that refuses
+	// a subscription.
+	HasSeenRefusal() bool
 	// Hints returns the likely mistakes that it has logged.
 	Hints() []string
 }

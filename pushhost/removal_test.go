@@ -1,0 +1,93 @@
+package pushhost_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+var removedKey = push.Key{Service: "push.example.net", Node: "phone"}
+
+// forEachRemoval runs a test for each event that removes removedKey, with Raise
+// and with Handle.
+func forEachRemoval(t *testing.T, account string, test func(w *world, remove func())) {
+	for _, ev := range []push.Event{
+		push.AccountRemoved{Account: account},
+		push.PushDisable{Session: push.SessionID{Account: account}, Key: removedKey},
+		push.AffiliationNone{Account: account, Key: removedKey},
+	} {
+		t.Run(fmt.Sprint(ev.Name(), " ", account), func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				test(w, func() {
+					w.Raise(ev)
+					require.NoError(w, w.Wait(w.Context(), account))
+				})
+			})
+			inWorld(t, push.Config{}, func(w *world) {
+				test(w, func() {
+					d, err := w.Handle(w.Context(), ev)
+					require.NoError(w, err)
+					require.NotEmpty(w, d.Changes)
+				})
+			})
+		})
+	}
+}
+
+// wantDevices checks the number of an account's registrations.
+func (w *world) wantDevices(account string, n int) {
+	w.Helper()
+	status, err := w.engine.Inspect(w.Context(), account)
+	require.NoError(w, err)
+	require.Len(w, status.Registrations, n)
+}
+
+func TestRemovalInEachSpelling(t *testing.T) {
+	for _, account := range []string{
+		"Juliet@Example.com", juliet + "/laptop", juliet + ".", "juliet@xn--bcher-kva.example",
+	} {
+		forEachRemoval(t, account, func(w *world, remove func()) {
+			s := w.Open(pushhost.Client{JID: bare(account) + "/phone"})
+			s.FromClient(enable(removedKey.Node))
+			s.Close()
+			w.wantDevices(s.ID().Account, 1)
+			remove()
+			w.wantDevices(s.ID().Account, 0)
+		})
+	}
+}
+
+func TestRemovalInSpellingOfPushEnable(t *testing.T) {
+	const account = "Juliet@example.com"
+	forEachRemoval(t, account, func(w *world, remove func()) {
+		enable := push.PushEnable{Session: push.SessionID{Account: account}, Key: removedKey}
+		_, err := w.Handle(w.Context(), enable)
+		require.NoError(w, err)
+		w.wantDevices(account, 1)
+		remove()
+		w.wantDevices(account, 0)
+	})
+}
+
+func TestRemovalIsRepeatedForEachSpelling(t *testing.T) {
+	given := push.AccountRemoved{Account: "Juliet@example.com"}
+	for _, refused := range []push.Event{given, push.AccountRemoved{Account: juliet}} {
+		inCluster(t, func(w *world) {
+			w.answerWith(func(_ context.Context, ev push.Event) error {
+				if ev == refused {
+					return context.DeadlineExceeded
+				}
+				return nil
+			})
+			w.Raise(given)
+			require.Error(w, w.Wait(w.Context(), juliet))
+			w.comeBack()
+			require.Contains(w, w.takeEvents(), refused)
+		})
+	}
+}
