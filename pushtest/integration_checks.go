@@ -1,0 +1,357 @@
+package pushtest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/probe"
+)
+
+// This file contains the checks that Integration makes after its scenarios.
+// They need the devices of Clients. A correct server can respond to them in
+// many ways, and may even end a stream. So a check expects no exact list of
+// publishes, and fails only if it has seen harm to a user.
+
+var checks = []struct {
+	name string
+	play func(c *check)
+}{
+	{"the domain announces push", checkDomain},
+	{"an app enables push only once", checkResource},
+	{"an app resumes after it has enabled push", checkCount},
+	{"the user answers a subscription request", checkAnswer},
+	{"a phone rings, and fetches the message", checkArchive},
+	{"a message for one client goes to offline storage", checkQueue},
+	{"a blocked sender writes", checkBlocked},
+	// This check is the last, because a server may refuse all later logins.
+	{"a stranger poses as the push service", checkFrom},
+}
+
+// check is the state of one check.
+type check struct {
+	*story
+	phone   *client   // Juliet's first device, which has enabled push
+	devices []*client // the devices that have not logged out
+}
+
+// playChecks plays all checks.
+func (s *story) playChecks() {
+	if s.wrongPushes { // a check could name the wrong cause
+		return
+	}
+	if s.client == nil {
+		s.Log("the devices are not those of Clients, skipped: the remaining checks")
+		return
+	}
+	for _, next := range checks {
+		s.begin(next.name)
+		c := &check{story: s}
+		s.client.attempt(func() {
+			c.phone = c.logIn("juliet", "phone")
+			c.enable(c.phone, "juliet", "phone")
+			next.play(c)
+		})
+		for len(c.devices) > 0 {
+			s.client.attempt(func() { c.logOut(c.devices[0]) })
+		}
+	}
+}
+
+// logIn connects a device, which logs out at the end of the check at the
+// latest.
+func (c *check) logIn(account, resource string) *client {
+	device := c.connect(account, resource)
+	d, ok := device.(*client)
+	if !ok {
+		device.Close()
+		panic(failedStep("a device is not one of Clients"))
+	}
+	c.devices = append(c.devices, d)
+	return d
+}
+
+// logOut ends the session of a device. If the server has ended the stream but
+// kept the session, the device resumes it first. Otherwise the goroutines of
+// that session could outlive the test.
+func (c *check) logOut(d *client) {
+	c.devices = slices.DeleteFunc(c.devices, func(other *client) bool { return other == d })
+	if c.canResume && d.conn != nil && d.session.IsGone() && c.hasSpareSession(d.account) {
+		d.login()
+	}
+	d.Close()
+}
+
+// hasSpareSession reports whether package pushhost knows a session of an
+// account that belongs to none of c.devices.
+func (c *check) hasSpareSession(account string) bool {
+	spare := 0
+	for _, h := range c.started.Hosts {
+		n := h.Calls(account + "@" + Host)
+		spare += n.Open - n.Close
+	}
+	for _, d := range c.devices {
+		if d.account == account {
+			spare--
+		}
+	}
+	return spare > 0
+}
+
+// rings reports whether Juliet's phone has been alerted since the last call, or
+// is alerted within the limit.
+func (c *check) rings(limit time.Duration) bool {
+	isAlert := func(iq *element.Element) bool { return pingOf(iq) == c.alert("phone").ping }
+	end := time.Now().Add(limit)
+	for left := limit; left > 0; left = time.Until(end) {
+		c.awaitPushes(1, left)
+		if slices.ContainsFunc(c.takePushes(), isAlert) {
+			return true
+		}
+	}
+	return false
+}
+
+// write lets a device send a chat message to Juliet.
+func (c *check) write(d *client, payload string) {
+	const message = `<message type="chat" to="%s" id="%s">%s</message>`
+	d.Send(fmt.Appendf(nil, message, c.phone.bareJID(), c.id(), payload))
+}
+
+// fail reports harm to a user, and its cure.
+func (c *check) fail(text string) {
+	c.Helper()
+	c.Errorf("%s: %s", c.name, text)
+}
+
+// hint logs a sign of a mistake that a correct server can show too.
+func (c *check) hint(text string) {
+	c.Helper()
+	c.Log("hint:", text)
+}
+
+// checkDomain only gives a hint, because XEP-0357 lets apps ask the account.
+// Smack has done so since 4.2.2 (PushNotificationsManager.isSupported).
+func checkDomain(c *check) {
+	info := c.phone.tryRequest(`type="get" to="`+Host+`"`, discoInfo)
+	if !strings.Contains(outline(info), `var="`+push.NS+`"`) {
+		c.hint("the domain does not announce push; add push.Offer.Features to its " +
+			"disco#info too, because some old apps look only there")
+	}
+}
+
+// checkResource only gives a hint, because a server may choose the resources,
+// and its apps may enable push at each login.
+func checkResource(c *check) {
+	c.logOut(c.phone)
+	again := c.logIn("juliet", "phone")
+	if again.JID() == c.phone.JID() {
+		return
+	}
+	const (
+		cause = "each login gets a new resource, so an app that enables push only once "
+		cure  = "; bind the resource that the client asks for, " +
+			"or set pushhost.Client.ID or SessionOpen.Client"
+	)
+	c.romeoWrites()
+	if c.rings(quietTime) {
+		c.hint(cause + "rings while it is open" + cure)
+		return
+	}
+	c.alive(again).Cut()
+	c.romeoWrites()
+	if !c.rings(quietTime) {
+		c.hint(cause + "stays silent while it sleeps" + cure)
+	}
+	c.server.Resume(again) // an expiry can take long
+}
+
+// checkCount reads the server's h in <resumed/>. An app sends the stanzas again
+// that h does not count (XEP-0198 §5).
+//
+// A correct server may count late, or in batches. So the check fails only if h
+// grows by exactly the other stanzas, twice in a row. These are the queries
+// that a client sends after each request and each resumption.
+func checkCount(c *check) {
+	if !c.canResume {
+		return
+	}
+	resumeAfter := func(pause time.Duration) (h uint32) {
+		c.phone.Cut()
+		time.Sleep(pause)
+		c.server.Resume(c.phone)
+		return c.phone.session.ResumedAt
+	}
+	first := resumeAfter(0)
+	if first == 0 { // the server has not begun to count
+		return
+	}
+	const requests = 2
+	for range requests {
+		c.enable(c.phone, "juliet", "phone")
+	}
+	second := resumeAfter(0)
+	if second != first+1+requests {
+		return
+	}
+	if resumeAfter(quietTime) == second+1 {
+		c.fail("the h in <resumed/> is too low, so the app sends its last messages twice; " +
+			"count a request to enable or disable push like any other stanza")
+	}
+}
+
+// checkAnswer tests that package pushhost sees the answer to a subscription
+// request. If it does not, the server may still raise ChatChanged itself. So
+// Juliet then refuses a request whose alert waits for a busy push service.
+func checkAnswer(c *check) {
+	if !c.usesPushhost() {
+		return
+	}
+	const presence = `<presence type="%s" to="%s"/>`
+	romeo := c.logIn("romeo", "laptop")
+	refusal := fmt.Appendf(nil, presence, "unsubscribed", romeo.bareJID())
+	c.phone.Send(refusal)
+	if slices.ContainsFunc(c.started.Hosts, probe.Host.HasSeenRefusal) {
+		return
+	}
+	const cause = "Session.FromClient has not seen a client's presence; pass all elements to it"
+	c.hint(cause)
+
+	c.logOut(c.phone)
+	laptop := c.logIn("juliet", "laptop")
+	node := c.node("juliet", "phone")
+	c.setFailure(node, errorPayload("wait", "resource-constraint", ""))
+	defer c.setFailure(node, "")
+	romeo.Send(fmt.Appendf(nil, presence, "subscribe", laptop.bareJID()))
+	if !c.rings(quietTime) {
+		return
+	}
+	laptop.Send(refusal)
+	time.Sleep(quietTime)
+	c.takePushes() // these may have been on their way
+	if c.rings(retryTime) {
+		c.fail("the phone rings for the request afterwards, because " + cause)
+	}
+}
+
+// retryTime is how long checkAnswer waits for the next try of a publish.
+const retryTime = 10 * time.Second
+
+// checkArchive sends the laptop a message that many archives omit (XEP-0334).
+// If the phone rings, it must get the message at its login or from the archive.
+func checkArchive(c *check) {
+	if !c.hasArchive {
+		return
+	}
+	c.logOut(c.phone)
+	c.logIn("juliet", "laptop")
+	c.server.Route(c.message("juliet", body+`<no-permanent-store xmlns="urn:xmpp:hints"/>`))
+	if !c.rings(quietTime) {
+		return
+	}
+	phone := c.logIn("juliet", "phone")
+	for range maxWait / quietTime { // an archive may write in the background
+		result := phone.tryRequest(`type="set"`, `<query xmlns="urn:xmpp:mam:2"/>`)
+		if result.Find("fin") == nil || phone.receivesFromRomeo(quietTime) {
+			return
+		}
+	}
+	c.fail("the archive does not have the message; if a message is not archived, " +
+		"pass no archive ID to Host.Message, or set ArchiveAdded.NotArchived")
+}
+
+// checkQueue ends the laptop's session with a message that was only for the
+// laptop. The server may drop that message, bounce it, or pass it on.
+func checkQueue(c *check) {
+	if !c.canResume || !c.usesPushhost() {
+		return
+	}
+	c.phone.Cut()
+	// A slow server may pass the first message on to a later login, which looks
+	// like offline storage. So it gets more time for a second one.
+	if c.storesSilently(quietTime) && c.storesSilently(maxWait) {
+		c.fail("the phone stays silent; call Host.Offline for each message that is " +
+			"stored from the queue of an ended session, even if the message is archived")
+	}
+}
+
+// storesSilently plays the story of checkQueue. It reports whether the server
+// stores the message offline, and does not alert the phone within the limit.
+func (c *check) storesSilently(limit time.Duration) bool {
+	const message = `<message type="chat" from="romeo@example.net/orchard" to="%s" id="%s">` +
+		body + `<private xmlns="urn:xmpp:carbons:2"/><no-copy xmlns="urn:xmpp:hints"/></message>`
+	laptop := c.logIn("juliet", "laptop")
+	laptop.Stall()
+	c.server.Route(fmt.Appendf(nil, message, c.occupant(laptop, "laptop").jid, c.id()))
+	// The server may route the message again, and Config.Strict refuses a
+	// second call of Message that follows at once.
+	time.Sleep(quietTime)
+	c.logOut(laptop)
+	if c.rings(limit) {
+		return false
+	}
+	getsMessage := func(resource string) bool {
+		d := c.logIn("juliet", resource)
+		defer c.logOut(d)
+		return d.receivesFromRomeo(settleTime)
+	}
+	if !getsMessage("tablet") || c.calls().Offline > 0 {
+		return false
+	}
+	// If each login gets the message, it comes from a history.
+	return !getsMessage("laptop")
+}
+
+// checkBlocked lets Juliet block Romeo (XEP-0191). Her laptop shows whether the
+// server refuses his messages.
+func checkBlocked(c *check) {
+	romeo := c.logIn("romeo", "laptop")
+	block := `<block xmlns="urn:xmpp:blocking"><item jid="` + romeo.bareJID() + `"/></block>`
+	if c.phone.tryRequest(`type="set"`, block) == nil {
+		return
+	}
+	c.logOut(c.phone)
+	laptop := c.logIn("juliet", "laptop")
+	c.write(romeo, body)
+	c.write(romeo, propose) // without an archive, only a call rings
+	if c.rings(quietTime) && !laptop.receivesFromRomeo(maxWait) {
+		c.fail("the phone rings for a message that is not delivered; " +
+			"check the blocklist before you call Host.Message or raise an event")
+	}
+}
+
+// checkFrom lets a client send the notice with which a push service removes a
+// registration (XEP-0357 §8).
+func checkFrom(c *check) {
+	c.logOut(c.phone)
+	romeo := c.logIn("romeo", "laptop")
+	c.write(romeo, body)
+	if !c.rings(maxWait) {
+		return
+	}
+	const format = `<message from="%s" to="%s" id="%s">` +
+		`<pubsub xmlns="` + nsPubsub + `" node="%s">` +
+		`<affiliation jid="%[2]s" affiliation="none"/></pubsub></message>`
+	node := c.node("juliet", "phone")
+	stranger := c.logIn("nurse", "laptop")
+	stranger.write(fmt.Appendf(nil, format, Service, c.phone.bareJID(), c.id(), node))
+	// A server that refuses the notice may stop answering the stranger.
+	if stranger.tryRequest(`type="get" to="`+stranger.bareJID()+`"`, discoInfo) == nil {
+		return
+	}
+	time.Sleep(settleTime)
+
+	before := c.calls()
+	c.write(romeo, body)
+	if c.rings(maxWait) {
+		return
+	}
+	if c.usesPushhost() && c.calls().Message == before.Message {
+		return // the server now distrusts Romeo too, who has the stranger's IP address
+	}
+	c.fail("a client has removed another user's registration; refuse or replace a " +
+		"forged attribute from before you call Host.Message or push.ParseAffiliation")
+}
