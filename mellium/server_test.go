@@ -45,7 +45,9 @@ type build struct {
 	local bool
 	// If onlyTexts is set, the server drops all stanzas without a text.
 	onlyTexts  bool
-	ownDevices bool // see the type of that name
+	ownDevices bool   // see the type of that name
+	stores     bool   // see server_storage_test.go
+	habit      string // something unusual that a correct server may do
 	mistake    string
 }
 
@@ -55,18 +57,20 @@ type server struct {
 	push   *pushhost.Host
 	remote func(stanza []byte) [][]byte
 
-	// mu guards clients and their fields.
+	// mu guards the fields below, and those of the clients.
 	mu      sync.Mutex
 	clients []*client
+	storage
 }
 
 // client is a session, which can outlive its connection.
 type client struct {
 	*mellium.Session
-	managed         bool
+	managed, asleep bool
 	received, acked int
 	unacked         []pushhost.Tokens
 	expiry          *time.Timer
+	hidden          *pushhost.Session // Session.Push, while a presence is kept from it
 }
 
 // send sends an element. The server's lock must be held.
@@ -103,6 +107,9 @@ func (s *server) end(c *client, mistake string) {
 	if s.mistake != mistake && s.mistake != "no Close" {
 		c.Push.Close()
 	}
+	if s.stores {
+		s.storeQueue(c)
+	}
 }
 
 // negotiate returns the stream, the account's name, and the start of <resume/>
@@ -110,9 +117,12 @@ func (s *server) end(c *client, mistake string) {
 func (s *server) negotiate(conn net.Conn) (_ *xmpp.Session, addr jid.JID, resume xml.StartElement, err error) {
 	features := []xmpp.StreamFeature{xmpp.SASLServer(func(n *sasl.Negotiator) bool {
 		name, _, _ := n.Credentials()
-		addr, _ = jid.New(string(name), pushtest.Host, rand.Text())
+		addr, _ = jid.New(string(name), pushtest.Host, "")
 		return true
-	}, sasl.Plain), xmpp.BindCustom(func(jid.JID, string) (jid.JID, error) { return addr, nil })}
+	}, sasl.Plain), xmpp.BindCustom(func(_ jid.JID, resource string) (jid.JID, error) {
+		addr, _ = addr.WithResource(resource + "." + rand.Text())
+		return addr, nil
+	})}
 	if s.sm {
 		features = append(features, xmpp.StreamFeature{
 			Name: xml.Name{Space: nsSM, Local: "sm"}, Necessary: xmpp.Authn,
@@ -140,6 +150,9 @@ func (s *server) negotiate(conn net.Conn) (_ *xmpp.Session, addr jid.JID, resume
 
 func (s *server) serve(conn net.Conn) {
 	defer conn.Close()
+	if s.stores {
+		conn = forgeableConn{Conn: conn}
+	}
 	stream, addr, resume, err := s.negotiate(conn)
 	if err != nil {
 		return
@@ -157,7 +170,7 @@ func (s *server) serve(conn net.Conn) {
 			case xml.Name{Space: nsSM, Local: "a"}:
 				c.acknowledge(start)
 			default:
-				c.received++
+				s.receive(c, e)
 			}
 		},
 		Reply: func(e pushhost.Tokens) {
@@ -168,22 +181,21 @@ func (s *server) serve(conn net.Conn) {
 	}
 	s.mu.Lock()
 	if id := attr(resume, "previd"); id == "" {
-		if s.mistake != "no Open" {
-			session.Push = s.push.Open(pushhost.Client{JID: addr.String()})
-		}
+		session.Push = s.open(addr)
 		c.Session, s.clients = session, append(s.clients, c)
 	} else {
 		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool {
 			return c.JID.String() == id
 		})]
 		c.expiry.Stop()
+		c.asleep = false
 		c.acknowledge(resume)
 		c.Push.Resumed(uint32(c.acked))
 		session.JID, session.Push, c.Session = c.JID, c.Push, session
 		again := c.unacked
 		c.unacked = nil
 		s.send(c,
-			tokens(fmt.Sprintf(`<resumed xmlns="%s" previd="%s" h="%d"/>`, nsSM, id, c.received)))
+			tokens(fmt.Sprintf(`<resumed xmlns="%s" previd="%s" h="%d"/>`, nsSM, id, s.count(c))))
 		for _, e := range again {
 			s.send(c, e)
 		}
@@ -196,12 +208,18 @@ func (s *server) serve(conn net.Conn) {
 	}
 	err = session.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder,
 		start *xml.StartElement) error {
-		if start.Name.Local != "message" {
-			return own.HandleXMPP(t, start)
-		}
 		e, err := mellium.Read(t, start)
+		if err != nil {
+			return err
+		}
+		if done, err := s.intercept(c, e); done {
+			return err
+		}
+		if start.Name.Local != "message" {
+			return own.HandleXMPP(reread{TokenReader: e[1:].TokenReader(), Encoder: t}, start)
+		}
 		s.route(e)
-		return err
+		return nil
 	}))
 
 	s.mu.Lock()
@@ -211,11 +229,57 @@ func (s *server) serve(conn net.Conn) {
 		return
 	}
 	c.Push.Disconnected()
+	c.asleep = true
 	c.expiry = time.AfterFunc(resumeTime, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.end(c, "no Close at expiry")
 	})
+}
+
+// reread lets a handler read an element that the server has already read.
+type reread struct {
+	xml.TokenReader
+	xmlstream.Encoder
+}
+
+// open calls Host.Open. The client's ID is the resource that it has asked for.
+func (s *server) open(addr jid.JID) *pushhost.Session {
+	if s.mistake == "no Open" {
+		return nil
+	}
+	c := pushhost.Client{JID: addr.String()}
+	if s.stores && s.mistake != "no Client.ID" {
+		c.ID, _, _ = strings.Cut(addr.Resourcepart(), ".")
+	}
+	return s.push.Open(c)
+}
+
+// receive is called for a stanza before FromClient. The server's lock must be
+// held.
+func (s *server) receive(c *client, e pushhost.Tokens) {
+	enable, _ := findStart(e, "enable")
+	if enable.Name.Space != push.NS || s.mistake != "does not count requests" {
+		c.received++
+	}
+	if hasElement(e, "presence") && s.mistake == "hides presence" {
+		c.hidden = c.Push
+		c.Push = nil
+	}
+}
+
+// intercept is called for an element after FromClient. It has the results of
+// handleStored.
+func (s *server) intercept(c *client, e pushhost.Tokens) (done bool, err error) {
+	if !s.stores {
+		return false, nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.hidden != nil {
+		c.Push = c.hidden
+	}
+	return s.handleStored(c, e)
 }
 
 func (s *server) ForFeatures(_ string, f func(info.Feature) error) error {
@@ -255,18 +319,39 @@ func (s *server) route(e pushhost.Tokens) {
 		s.remote(text.Bytes())
 		return
 	}
-	if isMessage {
+	s.deliver(st, id, e)
+}
+
+// deliver passes a stanza to an account. id is its archive ID, or empty. The
+// server's lock must be held.
+func (s *server) deliver(st stanza.Presence, id string, e pushhost.Tokens) {
+	isBlocked := s.blocked[st.To.Bare().String()] == st.From.Bare().String()
+	if isBlocked && s.mistake != "blocks after Message" {
+		return
+	}
+	if s.stores && id != "" {
+		id = s.addToArchive(st.To, id, e)
+	}
+	if st.XMLName.Local == "message" {
 		e = mellium.AddStanzaID(e, st.To, id)
-		if parsed.Body != "" || s.mistake != "no Message for calls" {
+		if hasElement(e, "body") || s.mistake != "no Message for calls" {
 			s.push.Message(st.To.String(), id, e)
 		}
 	}
+	if isBlocked {
+		return
+	}
 	delivered := false
 	for _, c := range s.clients {
-		if c.JID.Equal(st.To) || c.JID.Bare().Equal(st.To) {
-			s.send(c, e)
-			delivered = true
+		if !c.JID.Equal(st.To) && !c.JID.Bare().Equal(st.To) {
+			continue
 		}
+		if s.bypassesQueue(c, e) {
+			s.push.Offline(c.account(), e)
+		} else {
+			s.send(c, e)
+		}
+		delivered = true
 	}
 	if !delivered && !s.archive && s.mistake != "no Offline" {
 		s.push.Offline(st.To.String(), e)
@@ -275,7 +360,8 @@ func (s *server) route(e pushhost.Tokens) {
 
 // start is the argument of pushtest.Integration.
 func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
-	s, router := &server{build: b, remote: service}, &push.Router{Host: pushtest.Host}
+	s := &server{build: b, remote: service, storage: newStorage()}
+	router := &push.Router{Host: pushtest.Host}
 	router.Send = func(_ context.Context, _ string, iq []byte) error {
 		_, err := router.HandleReply(service(iq)[0])
 		return err
@@ -286,6 +372,11 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 	require.NoError(t, err)
 	s.push.Resending = pushhost.ResendWithToClient
 	t.Cleanup(func() {
+		s.mu.Lock()
+		if b.stores && len(s.clients) > 0 {
+			t.Errorf("%d sessions outlive the test", len(s.clients))
+		}
+		s.mu.Unlock()
 		time.Sleep(2 * resumeTime)
 		if err := s.push.Close(context.Background()); b.mistake == "" {
 			require.NoError(t, err)
