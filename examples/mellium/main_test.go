@@ -44,7 +44,8 @@ func TestIntegration(t *testing.T) {
 }
 
 func integration(t *testing.T, pipe func() (near, far net.Conn)) {
-	pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+	tb := testenv.WithoutHints(t)
+	pushtest.Integration(tb, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		link, far := pipe()
 		go otherServer(t, far, service)
 		s := newServer(jid.MustParse(pushtest.Host), double.Certificate())

@@ -31,7 +31,8 @@ func TestIntegration(t *testing.T) {
 	defer logged.Close()
 	cfg := pushjackal.Config{AckRequest: 20 * time.Millisecond}
 	cfg.Push.Logger = slog.New(slog.NewTextHandler(logged, nil))
-	pushtest.Integration(t, func(_ testing.TB, service func([]byte) [][]byte) pushtest.Server {
+	tb := testenv.WithoutHints(t)
+	pushtest.Integration(tb, func(_ testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		ts := startWith(t, t.TempDir(), cfg,
 			func(c *jackalserver.Config) { c.Hosts[0].Domain = pushtest.Host })
 		link := ts.dial(ts.components)
