@@ -228,6 +228,30 @@ func TestGrownStanzaKeepsTheComponent(t *testing.T) {
 	})
 }
 
+// The request has 300 kB, and hardly grows.
+func TestLargeStanzaReachesTheComponent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		link, far := net.Pipe()
+		defer link.Close()
+		arrived := make(chan bool, 1)
+		go otherServer(t, far, func([]byte) [][]byte {
+			arrived <- true
+			return nil
+		})
+		s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
+		s.addAccount("juliet", "secret")
+		require.NoError(t, s.startComponent(link, push.Policy{}, "secret"))
+		defer s.close(t.Context())
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		entries := strings.Repeat(`<entry xmlns="http://www.w3.org/2005/Atom"></entry>`, 6000)
+		request := `<iq type="set" id="1" to="example.net"><x xmlns="x">` + entries + `</x></iq>`
+		logInPhone(t, s).Ask(ctx, request) // the other server does not reply
+		assert.Len(t, arrived, 1)
+	})
+}
+
 // TestSlixmpp runs a client that answers pings, and one that refuses them.
 func TestSlixmpp(t *testing.T) {
 	testenv.Long(t)

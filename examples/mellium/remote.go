@@ -124,11 +124,15 @@ func (s *server) sendRemote(c *mellium.Session, e pushhost.Tokens) error {
 	return s.via.Send(context.Background(), out.TokenReader())
 }
 
-// writtenSize returns the number of bytes that package xml writes for e.
+// writtenSize returns the number of bytes that mellium writes for e.
 func writtenSize(e pushhost.Tokens) (int, error) {
+	// Unlike mellium, package xml would write these declarations twice.
+	once := xmlstream.RemoveAttr(func(start xml.StartElement, a xml.Attr) bool {
+		return a.Name.Local == "xmlns" && start.Name.Space != ""
+	})
 	var text bytes.Buffer
 	w := xml.NewEncoder(&text)
-	if _, err := xmlstream.Copy(w, e.TokenReader()); err != nil {
+	if _, err := xmlstream.Copy(w, once(e.TokenReader())); err != nil {
 		return 0, err
 	}
 	err := w.Flush()
