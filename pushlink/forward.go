@@ -247,7 +247,8 @@ func (iq *parsedIQ) rewriteChildren(d *xml.Decoder) error {
 	var out bytes.Buffer
 	w := xml.NewEncoder(&out)
 	var open []xml.Name // the open descendants, as they were written
-	for out.Len() <= maxRewritten {
+	var growth stanzaxml.Growth
+	for out.Len() <= maxRewritten && !growth.TooLarge() {
 		token, err := nextToken(d)
 		if err != nil {
 			return fmt.Errorf("%w: it is not well-formed", errXML)
@@ -261,6 +262,7 @@ func (iq *parsedIQ) rewriteChildren(d *xml.Decoder) error {
 				return err
 			}
 			t = plainStart(t)
+			growth.Add(stanzaxml.EscapedLen(t.Name.Space))
 			open = append(open, t.Name)
 			token = t
 		case xml.EndElement:

@@ -227,6 +227,20 @@ func TestForwardRewrites(t *testing.T) {
 	})
 }
 
+// The reply has 1.5 kB, and would have 100 kB for the client.
+func TestForwardRefusesAReplyThatGrows(t *testing.T) {
+	payload := `<a xmlns="` + strings.Repeat("n", 1000) + `">` +
+		strings.Repeat("<b/>", 100) + "</a>"
+	inWorld(t, func(w *world) {
+		l := w.home()
+		w.remote(service).answerWith(func(e element) [][]byte {
+			return [][]byte{formatIQ("result", e.to, e.from, e.id, []byte(payload))}
+		})
+		_, err := l.Forward(w.Context(), phone, command(service))
+		assert.ErrorContains(w, err, "namespaces")
+	})
+}
+
 // FuzzParseIQ checks that the children of an IQ stay inside a new IQ, and that
 // they do not change a second time.
 func FuzzParseIQ(f *testing.F) {
