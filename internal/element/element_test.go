@@ -91,6 +91,32 @@ func TestLongNamespaceThatDoesNotGrow(t *testing.T) {
 	}
 }
 
+// The payload has 50 kB, and 300 kB when it is written.
+func TestGrownElementCanReturn(t *testing.T) {
+	payload := New("", "body").Add(strings.Repeat(`"`, 50_000))
+	for _, c := range []struct {
+		space, typ string
+		limit      int
+		want       error
+	}{
+		{space: NSClient, typ: "error", limit: maxBytes},
+		{space: NSComponent, typ: "groupchat", limit: maxBytes},
+		{space: NSClient, typ: "chat", limit: maxBytes, want: ErrTooMuch},
+		{space: NSClient, typ: "error", limit: maxBytes / 2, want: ErrTooMuch},
+	} {
+		header := "<s:stream xmlns:s='" + NSStream + "' xmlns='" + c.space + "'>"
+		message := New("", "message", "type", c.typ).Add(payload)
+		r := NewReader(strings.NewReader(header + message.String()))
+		r.Limit(c.limit)
+		if _, err := r.Header(); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := r.Next(); !errors.Is(err, c.want) {
+			t.Errorf("%+v: got %v", c, err)
+		}
+	}
+}
+
 func allocated() int {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)

@@ -222,11 +222,12 @@ func (r *Reader) Next() (*Element, error) {
 		return nil, err
 	}
 	r.begin()
+	start := r.dec.InputOffset()
 	e, err := r.readTree()
 	if err != nil {
 		return nil, err
 	}
-	if r.maxSize-r.in.left > maxIdleBuffer {
+	if r.dec.InputOffset()-start > maxIdleBuffer {
 		r.dec = nil
 	}
 	if e.Is(NSFraming, "close") {
@@ -265,6 +266,8 @@ func (r *Reader) readTree() (*Element, error) {
 			r.countSpaces(e, open)
 			if len(open) > 0 {
 				open[len(open)-1].Add(e)
+			} else if r.mayHaveGrown(e) {
+				r.in.left += (maxGrowth - 1) * maxBytes
 			}
 			open = append(open, e)
 		case xml.EndElement:
@@ -287,6 +290,14 @@ func (r *Reader) readTree() (*Element, error) {
 			return nil, err
 		}
 	}
+}
+
+// mayHaveGrown reports whether a stanza can contain what Append has written for
+// another sender. An error can return a payload (RFC 6120 §8.3.1), and a room
+// repeats each message. Such a stanza may be as long as Append can make it,
+// unless Limit has set another size, as a server does before the login.
+func (r *Reader) mayHaveGrown(stanza *Element) bool {
+	return r.maxSize == maxBytes && (r.space == NSComponent || stanza.Get("type") == "error")
 }
 
 // countSpaces counts the namespaces that Append declares in the start tag of e.
