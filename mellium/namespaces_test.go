@@ -162,3 +162,18 @@ func TestLargestStanzaFitsThroughSender(t *testing.T) {
 	_, err = readText(repeated("xmlns", space, child, 84_000))
 	require.ErrorIs(t, err, stream.PolicyViolation)
 }
+
+// The message has 60 kB, and more than 1 MiB when its recipient returns it.
+func TestReturningAGrownStanzaKeepsTheStream(t *testing.T) {
+	e, err := readText(repeated("xmlns:p", strings.Repeat("n", 100), "<p:a/>", 10_000))
+	require.NoError(t, err)
+	returned := strings.Replace(relay(t, "Send", e), `id="m"`, `id="m" type="error"`, 1)
+	synctest.Test(t, func(t *testing.T) {
+		s, far := newSession(t)
+		s.Received = func(e pushhost.Tokens) { s.Send(e.TokenReader()) }
+		output, err := exchange(s, far, nil, returned+`<presence id="next"/>`)
+		require.NoError(t, err)
+		require.Equal(t, []string{"m", "next"}, ids(output))
+		require.Contains(t, output, "undefined-condition")
+	})
+}

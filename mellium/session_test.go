@@ -205,6 +205,8 @@ func TestStreamErrors(t *testing.T) {
 		`<message>` + strings.Repeat("<a/>", push.MaxStanzaBytes/4) + `</message>`: "policy-violation",
 
 		repeated("xmlns", strings.Repeat("n", 2000), "<a/>", 100): "policy-violation.*namespaces",
+
+		`<iq type="error">` + strings.Repeat("<a/>", 1<<20) + `</iq>`: "policy-violation",
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, far := newSession(t)
