@@ -1,8 +1,10 @@
 package ownapp
 
 import (
+	"errors"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -11,6 +13,11 @@ import (
 // idleTimeout is how long an unused connection stays open, unless the server's
 // transport sets a time. HTTP/1.1 needs a limit, because it has no pings.
 const idleTimeout = 6 * time.Minute
+
+// maxIdleTimeout replaces idleTimeout if the server's transport has pings. The
+// server cannot close the connections of a copy, so they would otherwise stay
+// open forever after Host.Close.
+const maxIdleTimeout = 24 * time.Hour
 
 // addPings replaces p.client with a copy that keeps its connections open, and
 // notices a dead one within 25 seconds. Otherwise requests would get lost until
@@ -58,10 +65,24 @@ func cloneTransport(t *http.Transport) *http.Transport {
 	return t
 }
 
+// errSharedConnection explains a refusal if isShared is true.
+var errSharedConnection = errors.New("the connection may belong to another key; " +
+	"for several keys, Config.Client needs an *http.Transport")
+
+// isShared reports whether all apps use the connections of c, because its
+// transport cannot be copied.
+func isShared(c *http.Client) bool {
+	_, canCopy := c.Transport.(*http.Transport)
+	return !canCopy
+}
+
 // A pool holds the connections of one app. Apps cannot share a connection,
 // because Apple ties it to the key of its first request. See
 // needsNewConnection.
 type pool struct {
+	hasWorked atomic.Bool // a request has succeeded since the last retirement
+	closeNext atomic.Bool // the next request must close its connection
+
 	mu       sync.Mutex   // guards the fields below
 	current  *http.Client // nil until a request needs it
 	retiring bool         // an earlier client may still have open connections
@@ -76,7 +97,11 @@ func (p *pool) client(model *http.Client) *http.Client {
 	}
 	p.current = new(*model)
 	if transport, ok := model.Transport.(*http.Transport); ok {
-		p.current.Transport = cloneTransport(transport)
+		transport = cloneTransport(transport)
+		if transport.IdleConnTimeout == 0 {
+			transport.IdleConnTimeout = maxIdleTimeout
+		}
+		p.current.Transport = transport
 	}
 	return p.current
 }
@@ -90,6 +115,13 @@ func (p *pool) retire(old *http.Client) {
 	if p.retiring || p.current != old {
 		return
 	}
+	if isShared(old) {
+		if !p.hasWorked.Load() {
+			return // the connection may work for another app
+		}
+		p.closeNext.Store(true) // a wrapper may lack CloseIdleConnections
+	}
+	p.hasWorked.Store(false)
 	p.current = nil
 	p.retiring = true
 	time.AfterFunc(time.Minute, func() {

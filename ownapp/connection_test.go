@@ -196,6 +196,66 @@ func TestWrongKeyOpensOneConnectionAMinute(t *testing.T) {
 	})
 }
 
+func TestRefusedVoIPTopicKeepsConnection(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, n *network) {
+		w.answerNext(apnsAnswer(400, "TopicDisallowed"))
+		w.receive(romeo, callPropose)
+		w.expect(time.Second, "aa01 call romeo@example.net")
+		assert.EqualValues(t, 1, n.dials.Load())
+	})
+}
+
+// A wrapper hides a transport, and has no method but RoundTrip.
+type wrapper struct{ http.RoundTripper }
+
+// A closingWrapper also has the method CloseIdleConnections.
+type closingWrapper struct{ *http.Transport }
+
+func TestNewKeyBehindWrapperNeedsNoRestart(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, n *network) {
+		w.publisher.client.Transport = wrapper{RoundTripper: w.publisher.client.Transport}
+		w.tieConnections(apnsAnswer(403, "UnrelatedKeyIdInToken"))
+		for _, key := range []string{"first", "second", "third"} {
+			w.publisher.apps[serviceAPNs].AccessToken = fixedKey(key)
+			w.receive(romeo, textHi)
+			w.expect(2*time.Minute, "aa01 text romeo@example.net")
+		}
+		assert.EqualValues(t, 3, n.dials.Load())
+	})
+}
+
+func TestSecondKeyBehindWrapperSparesFirstApp(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, _ *network) {
+		transport := w.publisher.client.Transport.(*http.Transport)
+		w.publisher.client.Transport = closingWrapper{Transport: transport}
+		w.tieConnections(apnsAnswer(403, "UnrelatedKeyIdInToken"))
+		second := w.publisher.apps[serviceSandbox]
+		second.URL = w.publisher.apps[serviceAPNs].URL
+		second.AccessToken = fixedKey("second-key")
+		wake := &push.Notification{Key: push.Key{Service: serviceSandbox, Node: iPhoneToken}}
+		for range 5 {
+			assert.NoError(t, w.publisher.Publish(t.Context(), &push.Notification{Key: iPhone}))
+			w.after(45 * time.Second)
+			assert.Error(t, w.publisher.Publish(t.Context(), wake))
+		}
+		assert.Contains(t, w.log.String(), "Config.Client needs an *http.Transport")
+	})
+}
+
+func TestUnusedConnectionEnds(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, n *network) {
+		transport := w.publisher.client.Transport.(*http.Transport)
+		transport.HTTP2.SendPingTimeout = time.Hour
+		transport.IdleConnTimeout = 0
+		w.receive(romeo, textHi)
+		w.one(day / 2)
+		assert.Zero(t, n.closed.Load())
+		transport.CloseIdleConnections() // as a server does when it removes a Host
+		w.after(day)
+		assert.EqualValues(t, 1, n.closed.Load())
+	})
+}
+
 func TestDeadConnectionIsReplaced(t *testing.T) {
 	for _, content := range []string{textHi, callPropose} {
 		overHTTP2(t, func(t *testing.T, w *world, n *network) {

@@ -51,6 +51,17 @@ func newPublisher(own Config, logger *slog.Logger) *publisher {
 // serves reports whether an app has the given service.
 func (p *publisher) serves(service string) bool { return p.apps[service] != nil }
 
+// sharesURL reports whether the app of a service has the URL of another app.
+func (p *publisher) sharesURL(service string) bool {
+	url := strings.TrimSuffix(p.apps[service].URL, "/")
+	for _, other := range p.apps {
+		if other.Service != service && strings.TrimSuffix(other.URL, "/") == url {
+			return true
+		}
+	}
+	return false
+}
+
 // services lists the services of the apps.
 func (p *publisher) services() string {
 	return strings.Join(slices.Sorted(maps.Keys(p.apps)), ", ")
@@ -152,6 +163,7 @@ const (
 	statusNoAnswer       = 0
 	statusMalformedToken = -1
 	statusUnsendable     = -2
+	statusShared         = -3
 )
 
 // warn logs a failed request, but each problem only once an hour. The library

@@ -89,6 +89,7 @@ type request struct {
 	header      map[string]string
 	body        []byte
 	accessToken func(context.Context) (string, error)
+	isLast      bool // its connection takes no further requests
 	// translate returns the error for an answer whose status is not 200.
 	translate func(status int, body []byte) error
 }
@@ -100,7 +101,11 @@ const maxAnswer = 64 << 10
 func (p *publisher) post(ctx context.Context, n *push.Notification, r request) error {
 	pool := &p.apps[n.Service].pool
 	client := pool.client(p.client)
+	r.isLast = pool.closeNext.Swap(false)
 	response, err := r.do(ctx, client)
+	if err != nil && r.isLast {
+		pool.closeNext.Store(true) // r may not have reached the connection
+	}
 	if errors.Is(err, context.Canceled) {
 		return err // a call has overtaken n, or the server stops
 	}
@@ -113,12 +118,17 @@ func (p *publisher) post(ctx context.Context, n *push.Notification, r request) e
 	// If the body breaks off, the status decides alone.
 	body, _ := io.ReadAll(io.LimitReader(response.Body, maxAnswer))
 	if response.StatusCode == http.StatusOK {
+		pool.hasWorked.Store(true)
 		return nil
 	}
-	if needsNewConnection(apnsReason(body)) {
-		pool.retire(client)
-	}
 	err = r.translate(response.StatusCode, body)
+	// After a refused VoIP topic, the call's alert needs the connection at once.
+	if isTemporary(err) && needsNewConnection(apnsReason(body)) {
+		pool.retire(client)
+		if isShared(client) && p.sharesURL(n.Service) {
+			p.warn(n, statusShared, errSharedConnection)
+		}
+	}
 	if !isFatal(err) {
 		p.warn(n, response.StatusCode, err)
 	}
@@ -145,6 +155,7 @@ func (r request) do(ctx context.Context, client *http.Client) (*http.Response, e
 	if err != nil {
 		return nil, withoutURL(err)
 	}
+	post.Close = r.isLast
 	post.Header.Set("Authorization", "Bearer "+token)
 	post.Header.Set("Content-Type", "application/json")
 	for name, value := range r.header {
