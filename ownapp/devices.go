@@ -59,8 +59,10 @@ func (d *Devices) isStarted() bool { return d != nil && d.host != nil }
 // Once Register has returned, and while the account has t.Token, the other
 // accounts begin no notification for that token, even at another Host or
 // process. To ensure that, each Host reads the Store before it notifies an app.
-// If that read fails, or takes more than 100 milliseconds, the Host sends the
-// notification without the check.
+// That read can overlap the Engine's calls for the account. If it fails, or
+// takes more than 100 milliseconds, the Host sends the notification without the
+// check. The Host can also skip the check while earlier reads are overdue, or
+// if the server's Vetoer panics or reaches its time limit.
 //
 // Register continues if ctx ends, so that a lost connection leaves no change
 // half done. It gives up if one of its steps takes 30 seconds. After any error

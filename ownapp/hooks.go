@@ -43,7 +43,7 @@ func (h *hooks) VetoPublish(ctx context.Context, n *push.Notification) string {
 	if h.veto != nil {
 		reason = h.veto.VetoPublish(ctx, n)
 	}
-	if reason == "" && h.own.serves(n.Service) && h.owner.isTaken(n.Account, n.Key) {
+	if reason == "" && h.own.serves(n.Service) && h.owner.isTaken(ctx, n.Account, n.Key) {
 		return vetoTaken
 	}
 	h.own.delay(n)

@@ -66,7 +66,8 @@ type Config struct {
 	//
 	// Any other transport, such as a wrapper, cannot be copied. It must speak
 	// HTTP/2, detect dead connections, and use a separate connection for each
-	// of Apple's keys.
+	// of Apple's keys. Otherwise Apple refuses all keys but one, which is
+	// logged.
 	Client *http.Client
 	// Edit can change a request to a vendor, for example to set a sound. If
 	// nil, requests are sent unchanged. Calls can overlap.
@@ -74,7 +75,8 @@ type Config struct {
 	// Edit can be called several times for one request. If the edited body has
 	// more than 4,096 bytes, the package tries shorter texts until it fits.
 	//
-	// This Edit sets a sound for iOS, and a channel for Android:
+	// This Edit sets a sound for iOS at both vendors, and a channel for
+	// Android. The sound is a file in the app's bundle.
 	//
 	//	func(m *ownapp.Message) {
 	//		if aps, ok := m.Body["aps"].(map[string]any); ok && aps["sound"] != nil {
@@ -214,6 +216,7 @@ func Start[E interface {
 	h.owner = ownerCheck{
 		store:   cfg.Store,
 		holders: own.Holders,
+		serves:  p.serves,
 		calls:   hostcall.New("Store.List or ownapp.Config.Holders", cfg.Logger),
 	}
 	cfg.Publisher = h

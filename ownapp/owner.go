@@ -16,11 +16,11 @@ import (
 //
 // The check runs in VetoPublish, after the server's Vetoer. So it misses a
 // notification that is already being sent, or whose Vetoer hangs or panics. It
-// also misses a token that its next account has already given up, because that
-// looks like a token that was replaced.
+// also misses a token that its next account has already given up, if the
+// previous account has another token. That looks like a replaced token.
 
 // vetoTaken is the reason for the veto.
-const vetoTaken = "the token belongs to another account now"
+const vetoTaken = "the token no longer belongs to this account"
 
 // ownerReadTimeout ends the reads of a check. They outlast the wait for them,
 // because a canceled query can cost its connection. But reads that nobody waits
@@ -31,16 +31,35 @@ const ownerReadTimeout = time.Second
 type ownerCheck struct {
 	store   push.Store                                        // nil in a cluster
 	holders func(context.Context, push.Key) ([]string, error) // nil with SharedTokens
+	serves  func(service string) bool
 	calls   *hostcall.Func
 }
 
-// isTaken reports whether a token has passed from the given account to another.
+// isTaken reports whether a token may have passed from account to another.
 // It returns false if the Store fails, or needs more than 100 milliseconds. A
 // cluster needs no check, because one node decides all events of an account.
-func (c *ownerCheck) isTaken(account string, token push.Key) bool {
+func (c *ownerCheck) isTaken(ctx context.Context, account string, token push.Key) bool {
 	if c.store == nil || c.holders == nil {
 		return false
 	}
+	if ctx.Err() == nil {
+		return c.ask(account, token)
+	}
+	// The server's Vetoer has used all its time. The Engine discards its
+	// changes unless VetoPublish returns within hostcall.Grace.
+	answer := make(chan bool, 1)
+	go func() { answer <- c.ask(account, token) }()
+	select {
+	case taken := <-answer:
+		return taken
+	case <-time.After(hostcall.Grace / 2):
+		return false
+	}
+}
+
+// ask calls read. It returns false without a call while a read for the account
+// is overdue, or while too many other reads are.
+func (c *ownerCheck) ask(account string, token push.Key) bool {
 	read := func(context.Context) (bool, error) { return c.read(account, token) }
 	// With a time limit of zero, Ask waits only for hostcall.Grace.
 	taken, err := hostcall.Ask(context.Background(), c.calls, account, 0, read)
@@ -59,10 +78,14 @@ func (c *ownerCheck) read(account string, token push.Key) (taken bool, err error
 	if slices.ContainsFunc(all, func(r push.Registration) bool { return r.Key == token }) {
 		return false, nil
 	}
-	// A token that was only replaced can still reach the right phone.
 	holders, err := c.holders(ctx, token)
 	if err != nil {
 		return false, err
+	}
+	if len(holders) == 0 {
+		// A token that was only replaced can still reach the right phone.
+		isOfApp := func(r push.Registration) bool { return c.serves(r.Service) }
+		return !slices.ContainsFunc(all, isOfApp), nil
 	}
 	isOther := func(holder string) bool { return addr.Spelled(addr.Bare(holder)) != account }
 	return slices.ContainsFunc(holders, isOther), nil

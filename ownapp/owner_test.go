@@ -54,6 +54,16 @@ func TestNextUserAtAnotherHostGetsNothing(t *testing.T) {
 	})
 }
 
+func TestTokenThatNextUserGaveUpGetsNothing(t *testing.T) {
+	withJulietInMemory(t, func(t *testing.T, w *world) {
+		w.registerElsewhere(tybalt, iPhoneToken)
+		_, err := w.store.Remove(t.Context(), tybalt, iPhone)
+		require.NoError(t, err)
+		w.receive(romeo, textHi)
+		w.expect(time.Minute)
+	})
+}
+
 func withHolders(accounts ...string) func(*setup) {
 	return func(s *setup) {
 		s.own.Holders = func(context.Context, push.Key) ([]string, error) { return accounts, nil }
@@ -118,6 +128,37 @@ func TestBrokenStoreDelaysAlertOnlyBriefly(t *testing.T) {
 			}, store.wrap, withHolders(tybalt))
 		})
 	}
+}
+
+// A lateVetoer uses all its time, and then sets the badge.
+type lateVetoer struct{ vetoer }
+
+func (*lateVetoer) VetoPublish(ctx context.Context, n *push.Notification) string {
+	<-ctx.Done()
+	time.Sleep(time.Millisecond)
+	n.Unread = 7
+	return ""
+}
+
+func TestSlowStoreKeepsAnswerOfLateVetoer(t *testing.T) {
+	store := &breakingStore{fail: func(ctx context.Context) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}}
+	withJulietInMemory(t, func(t *testing.T, w *world) {
+		store.isBroken.Store(true)
+		defer store.isBroken.Store(false)
+		w.receive(romeo, textHi)
+		assert.Contains(t, string(w.one(10*time.Second).body), `"badge":7`)
+	}, store.wrap, func(s *setup) { s.cfg.Veto = &lateVetoer{} })
+}
+
+func TestTokenIsCheckedAfterLateVetoer(t *testing.T) {
+	withJulietInMemory(t, func(_ *testing.T, w *world) {
+		w.receive(romeo, textHi)
+		w.registerElsewhere(tybalt, iPhoneToken)
+		w.expect(time.Minute)
+	}, func(s *setup) { s.cfg.Veto = &lateVetoer{} })
 }
 
 func TestAbandonedReadEndsAfterASecond(t *testing.T) {
