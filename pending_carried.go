@@ -45,8 +45,8 @@ func trimCarried(list []carriedStanza) []carriedStanza {
 // leastNeeded returns the index of the oldest stanza with the lowest rank.
 func leastNeeded(list []*carriedStanza) (index int) {
 	lowest := rankCall
-	for i, c := range list {
-		if rank := keepRankOf(&c.Stanza, list[i+1:]); rank < lowest {
+	for i := range list {
+		if rank := keepRankOf(list, i); rank < lowest {
 			lowest = rank
 			index = i
 		}
@@ -59,12 +59,15 @@ func leastNeeded(list []*carriedStanza) (index int) {
 type keepRank uint8
 
 const (
-	rankTransient     keepRank = iota // a chat state, a new avatar or the like
-	rankOlderOccupant                 // its occupant has written again
-	rankOlderInRoom                   // keptOccupants others have written since
-	rankOlderInChat                   // its sender has written again
-	rankMissedCall                    // a missed call whose caller has written again
-	rankLastPlain                     // it does not alert the user
+	rankTransient      keepRank = iota // a chat state, a new avatar or the like
+	rankOlderOccupant                  // its occupant has written again
+	rankOlderInRoom                    // keptOccupants others have written since
+	rankOlderInChat                    // its sender has written again
+	rankOlderCall                      // a missed call whose caller has called again
+	rankMissedCall                     // a missed call whose caller has also written
+	rankLastPlain                      // it does not alert the user
+	rankCrowdedPrivate                 // keptOccupants others have written in private since
+	rankEarlierInRoom                  // fewer than keptOccupants others have written since
 	rankLastInRoom
 	rankLastInChat
 	rankCall // a call only rings if the notification includes it
@@ -73,43 +76,81 @@ const (
 // keptOccupants is the number of a room's latest writers who are preferred to
 // the older texts of a direct chat. With only one, somebody could displace an
 // occupant by writing once in the room, and often to the user.
+//
+// It is also the number of a room's private chats that rank like direct chats.
+// Further ones rank lower, because one person can take many nicknames.
 const keptOccupants = 2
 
-// keepRankOf returns the rank of st, given the stanzas that follow it.
-func keepRankOf(st *Stanza, later []*carriedStanza) keepRank {
-	senderFollows := false
-	laterInRoom := 0
-	for _, c := range later {
-		o := &c.Stanza
-		if o.Class != st.Class || addr.Bare(o.From) != addr.Bare(st.From) {
-			continue
-		}
-		senderFollows = senderFollows || o.sender() == st.sender()
-		if o.Type == st.Type {
-			laterInRoom++
-		}
-	}
+// keepRankOf returns the rank of list[i]. The oldest stanza of list is first.
+func keepRankOf(list []*carriedStanza, i int) keepRank {
+	st := &list[i].Stanza
+	isSuperseded, laterInRoom := followersOf(st, list[i+1:])
 	isPublic := st.Type == MessageGroupchat
 	inRoom := (isPublic || st.isPrivate()) && st.Content != ContentCallEnd
+	isCrowded := inRoom && laterInRoom >= keptOccupants
+	isMissed := st.Class == ClassImportant && st.call() != nil
 	switch {
 	case st.isTransient(), st.Content == ContentEvent && st.Class == ClassPlain:
 		return rankTransient
-	case st.Class == ClassUrgent && !senderFollows:
+	case st.Class == ClassUrgent && !isSuperseded:
 		return rankCall
-	case inRoom && senderFollows:
+	case isSuperseded && inRoom:
 		return rankOlderOccupant
-	case inRoom && laterInRoom >= keptOccupants:
-		return rankOlderInRoom
-	case senderFollows && st.Class == ClassImportant && st.call() != nil:
-		return rankMissedCall
-	case senderFollows:
+	case isSuperseded && isMissed:
+		return rankOlderCall
+	case isSuperseded:
 		return rankOlderInChat
+	case isCrowded && (isPublic || st.Class == ClassPlain):
+		return rankOlderInRoom
+	case isMissed && hasTextOfCaller(list, st):
+		return rankMissedCall
+	case isCrowded:
+		return rankCrowdedPrivate
 	case st.Class == ClassPlain && st.Content != ContentCallEnd:
 		return rankLastPlain
+	case isPublic && laterInRoom > 0:
+		return rankEarlierInRoom
 	case isPublic:
 		return rankLastInRoom
 	}
 	return rankLastInChat
+}
+
+// followersOf looks at the later stanzas of the same class as st. It reports
+// whether one supersedes st, and counts those that have come the same way.
+func followersOf(st *Stanza, later []*carriedStanza) (isSuperseded bool, count int) {
+	for _, c := range later {
+		if o := &c.Stanza; o.Class == st.Class && cameSameWay(o, st) {
+			isSuperseded = isSuperseded || supersedes(o, st)
+			count++
+		}
+	}
+	return isSuperseded, count
+}
+
+// hasTextOfCaller reports whether list has another alert than a call from the
+// chat of the given call.
+func hasTextOfCaller(list []*carriedStanza, call *Stanza) bool {
+	return slices.ContainsFunc(list, func(c *carriedStanza) bool {
+		o := &c.Stanza
+		return o.Class == ClassImportant && o.call() == nil && haveSameWriter(o, call)
+	})
+}
+
+// supersedes reports whether the stanza later can stand for an earlier one of
+// its class. A call and a text cannot, because devices show them apart.
+func supersedes(later, earlier *Stanza) bool {
+	return haveSameWriter(later, earlier) && (later.call() == nil) == (earlier.call() == nil)
+}
+
+// haveSameWriter reports whether one person has sent a and b in the same chat.
+func haveSameWriter(a, b *Stanza) bool { return cameSameWay(a, b) && a.sender() == b.sender() }
+
+// cameSameWay reports whether a and b are both from one direct chat, both
+// public in one room, or both private in one room.
+func cameSameWay(a, b *Stanza) bool {
+	return addr.Bare(a.From) == addr.Bare(b.From) && a.isPrivate() == b.isPrivate() &&
+		(a.Type == MessageGroupchat) == (b.Type == MessageGroupchat)
 }
 
 // contentWanted adds the content of a stanza to b.carried, if the client has
@@ -130,10 +171,10 @@ func (b *batch) contentWanted(in *ruleInput, st *Stanza, opts *notifyOptions, ha
 	case w.Encryption == nil, opts.class < ClassImportant && !in.endsCall:
 		return
 	default:
-		// Tigase's payload shows one stanza. The newest one of each sender and
-		// class is kept, because the others may be withdrawn.
+		// Tigase's payload shows one stanza. Those that st does not supersede
+		// are kept, because st may be withdrawn.
 		b.contentWithdrawn(func(o carriedStanza) bool {
-			return o.Stanza.sender() == st.sender() && o.Stanza.Class == opts.class
+			return o.Stanza.Class == opts.class && supersedes(st, &o.Stanza)
 		})
 	}
 	c.Stanza = st.content(opts.class)
@@ -184,6 +225,17 @@ func (p *pacer) numberParts() []Carried {
 		parts = append(parts, c.Carried)
 	}
 	return parts
+}
+
+// partOfText returns the Carried.part of the stanza from which b.text comes. It
+// returns zero if that stanza has no part or no ID.
+func (b *batch) partOfText() uint8 {
+	for i := range b.carried {
+		if c := &b.carried[i]; c.hash != 0 && c.hash == b.text.hash {
+			return c.part
+		}
+	}
+	return 0
 }
 
 // partsAccepted removes the stanzas whose parts the push service has accepted,
