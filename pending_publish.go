@@ -105,6 +105,10 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 	for i := range n.Carried {
 		n.Carried[i].Send = currentKeys(r.Wishes, n.Carried[i].Send)
 	}
+	n.textPart = uint8(len(n.Carried))
+	if shown != nil {
+		n.textPart = shown.partOfText()
+	}
 	if shown != nil && a.policy.IncludeSender {
 		n.Sender = shown.text.sender
 	}

@@ -76,7 +76,8 @@ func TestSummaries(t *testing.T) {
 		{"a call for attention", messageFrom(romeo, "chat", `<attention xmlns="urn:xmpp:attention:0"/>`), "", chat(map[string]any{"body": "Wants your attention", "count": nil})},
 		{"a private message in a room", messageFrom(room+"/nurse", "chat",
 			`<body>Madam!</body><x xmlns="http://jabber.org/protocol/muc#user"/>`), "",
-			chat(map[string]any{"title": "nurse (" + room + ")", "from": room, "type": "room", "body": "Madam!"})},
+			chat(map[string]any{"title": "nurse (" + room + ")", "from": room, "type": "room", "body": "Madam!",
+				"occupant": room + "/nurse"})},
 		{"an invitation by the room",
 			messageFrom(room, "normal",
 				`<x xmlns="http://jabber.org/protocol/muc#user"><invite from="`+romeo+

@@ -46,7 +46,8 @@ func isSignal(n *push.Notification) bool  { return hasOption(n, payloadSignal) }
 
 // summary is the JSON object that the service worker of Fluux reads
 // (processone/fluux-messenger, apps/fluux/src/sw.ts and
-// utils/pushNotificationCoalesce.ts). To, Call and Count are additions.
+// utils/pushNotificationCoalesce.ts). Occupant, To, Call and Count are
+// additions.
 type summary struct {
 	// Title is the name of the sender or of the chat.
 	Title string `json:"title,omitempty"`
@@ -55,6 +56,9 @@ type summary struct {
 	// this for calls, From is the caller's full JID for a call, and empty for
 	// the end of a call.
 	From string `json:"from,omitempty"`
+	// Occupant is the sender's full JID for a private message in a room. It
+	// tells that chat apart from the room's, which has the same From.
+	Occupant string `json:"occupant,omitempty"`
 	// To is the user's account. A browser has one subscription for all accounts
 	// that use the same site.
 	To   string `json:"to,omitempty"`
@@ -153,8 +157,10 @@ func partWith(n *push.Notification, carried []push.Carried) push.Notification {
 	part := *n
 	part.Carried = carried
 	part.Class = min(n.Class, highestClass(carried)) // a Vetoer can lower n.Class
-	// If n has other stanzas too, n.Body can be the text of another sender.
-	if len(carried) < max(n.Count, len(n.Carried)) {
+	// If n has other banners too, n.Body can be about another sender, even if a
+	// Vetoer has written it. It can also be from a stanza that is not carried.
+	hasOtherBanners := len(carried) < len(n.Carried)
+	if hasOtherBanners || len(carried) < n.Count && !probe.CarriesText(n) {
 		part.Body = probe.StandIn(n)
 	}
 	return part
@@ -251,6 +257,9 @@ func (s *summary) describe(st *push.Stanza, account string, text bool) {
 	case text:
 		s.Body = shorten(st.Body, maxBody)
 	}
+	if st.Details != nil && st.Details.Private {
+		s.Occupant = st.From
+	}
 	if isFromRoom(st) {
 		s.Type = "room"
 		if nick != "" {
@@ -285,7 +294,8 @@ func isFromRoom(st *push.Stanza) bool {
 }
 
 // marshal returns the summary as JSON. If the JSON is longer than limit bytes,
-// marshal shortens the text and then removes the title and the account.
+// marshal shortens the text. Then it removes the title, the occupant and the
+// account.
 func (s summary) marshal(limit int) []byte {
 	for {
 		var b bytes.Buffer
@@ -299,6 +309,8 @@ func (s summary) marshal(limit int) []byte {
 			s.Body = shorten(s.Body, max(len(s.Body)-over, len(defaultText)))
 		case over > 0 && s.Title != "":
 			s.Title = ""
+		case over > 0 && s.Occupant != "":
+			s.Occupant = ""
 		case over > 0 && s.To != "":
 			s.To = ""
 		default:

@@ -1,6 +1,7 @@
 package webpush_test
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -43,6 +44,11 @@ type webClient struct {
 // withWebClient runs test with a browser that has registered at Mozilla's
 // service.
 func withWebClient(t *testing.T, policy push.Policy, test func(*testing.T, *webClient)) {
+	withWebClientOf(t, push.Config{Policy: policy}, test)
+}
+
+// withWebClientOf is like withWebClient, for a server with hooks.
+func withWebClientOf(t *testing.T, cfg push.Config, test func(*testing.T, *webClient)) {
 	n := newPipeNet()
 	synctest.Test(t, func(t *testing.T) {
 		c := &webClient{t: t, device: device.New()}
@@ -51,7 +57,7 @@ func withWebClient(t *testing.T, policy push.Policy, test func(*testing.T, *webC
 		c.publisher, err = webpush.New(n.config(t))
 		require.NoError(t, err)
 		defer c.publisher.Close()
-		c.engine = asleep(t, c.publisher, policy, register(atMozilla, c.device))
+		c.engine = asleepWith(t, c.publisher, cfg, register(atMozilla, c.device))
 		test(t, c)
 	})
 }
@@ -259,6 +265,50 @@ func TestTextStaysWithItsSender(t *testing.T) {
 			})
 		})
 	}
+}
+
+// editor is a Vetoer that only changes notifications.
+type editor func(*push.Notification)
+
+func (editor) VetoStanza(*push.Registration, push.Stanza) string { return "" }
+
+func (edit editor) VetoPublish(_ context.Context, n *push.Notification) string {
+	edit(n)
+	return ""
+}
+
+// TestVetoersTextInOneChat lets more encrypted messages of one chat wait than a
+// notification carries.
+func TestVetoersTextInOneChat(t *testing.T) {
+	translate := editor(func(n *push.Notification) { n.Body = "Neue Nachricht" })
+	for _, last := range []string{omemo, `<retract xmlns="urn:xmpp:message-retract:1" id="s7"/>`} {
+		for _, policy := range []push.Policy{{}, {IncludeBody: true, IncludeSender: true}} {
+			cfg := push.Config{Policy: policy, Veto: translate}
+			withWebClientOf(t, cfg, func(t *testing.T, c *webClient) {
+				c.serviceFails()
+				for range 9 {
+					c.hears("romeo", omemo)
+				}
+				c.hears("romeo", last)
+				c.serviceAnswers()
+				assert.Equal(t, []string{"romeo: Neue Nachricht"}, c.shownAfter(time.Hour))
+			})
+		}
+	}
+}
+
+// TestTextOfRemovedStanzaIsNotShown lets a Vetoer remove the stanza to which
+// Notification.Body belongs, so that only another chat is left.
+func TestTextOfRemovedStanzaIsNotShown(t *testing.T) {
+	keepFirst := editor(func(n *push.Notification) { n.Carried = n.Carried[:1] })
+	cfg := push.Config{Policy: push.Policy{IncludeBody: true}, Veto: keepFirst}
+	withWebClientOf(t, cfg, func(t *testing.T, c *webClient) {
+		c.serviceFails()
+		c.hears("tybalt", omemo)
+		c.hears("romeo", "<body>I love thee</body>")
+		c.serviceAnswers()
+		assert.Equal(t, []string{"tybalt: New Message!"}, c.shownAfter(time.Hour))
+	})
 }
 
 // notificationWith returns a notification of one stanza for a browser that has

@@ -143,7 +143,14 @@ func whole(d *device.Device) string {
 // asleep returns an Engine with one device, which has registered with iq and
 // has no session.
 func asleep(t *testing.T, p *webpush.Publisher, policy push.Policy, iq string) *push.Engine {
-	e, err := push.New(push.Config{Host: "capulet.example", Publisher: p, Policy: policy})
+	return asleepWith(t, p, push.Config{Policy: policy}, iq)
+}
+
+// asleepWith is like asleep, for a server with hooks.
+func asleepWith(t *testing.T, p *webpush.Publisher, cfg push.Config, iq string) *push.Engine {
+	cfg.Host = "capulet.example"
+	cfg.Publisher = p
+	e, err := push.New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = e.Close(t.Context()) })
 	ctx := t.Context()

@@ -74,6 +74,12 @@ func TestFirefox(t *testing.T) {
 	f.awaitBanners("paris@localhost: Thursday", "romeo@localhost: Arise", "tybalt@localhost: Draw")
 	f.closeBanners()
 
+	// A private message in a room has its own banner. Romeo acts as the room.
+	tellJuliet(t, romeo, `<body>Hush</body><x xmlns="http://jabber.org/protocol/muc#user"/>`)
+	tellJuliet(t, romeo, "<body>Welcome</body>")
+	f.awaitBanners("web (romeo@localhost): Hush", "romeo@localhost: Welcome")
+	f.closeBanners()
+
 	// The end of a call replaces the call.
 	const call = `xmlns="urn:xmpp:jingle-message:0" id="c1"`
 	const store = `<store xmlns="urn:xmpp:hints"/>`

@@ -6,7 +6,7 @@ self.addEventListener('push', event => {
   try { m = { ...m, ...event.data.json() }; } catch { /* the message has no content */ }
   const rings = m.type === 'call';
   // Each chat and each call has one notification. The end of a call replaces that of the call.
-  const tag = m.call ?? (rings ? `call:${m.from}` : m.from);
+  const tag = m.call ?? (rings ? `call:${m.from}` : m.occupant ?? m.from);
   event.waitUntil((async () => {
     await (await caches.open('messages')).put(`/message/${Date.now()}-${Math.random()}`, new Response(JSON.stringify(m)));
     await self.registration.showNotification(m.title, { body: m.body, tag, renotify: !!tag, requireInteraction: rings });
