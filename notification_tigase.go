@@ -88,9 +88,11 @@ func (n *Notification) payload() (p tigasePayload, call bool) {
 		return p, false
 	case st.Type == MessageGroupchat:
 		p.Type = "groupchat"
-		if len(p.Sender) < len(st.From) {
-			p.Nickname = st.From[len(p.Sender)+1:]
-		}
+		p.Nickname = addr.Resource(st.From)
+	// Siskin shows the nickname if it knows the sender as a room, whatever the
+	// type is (prepareNewMessageNotification).
+	case st.isPrivate():
+		p.Nickname = addr.Resource(st.From)
 	}
 	if st.Content != ContentEncrypted { // the body only says that the message is encrypted
 		p.Message = st.Body

@@ -356,6 +356,11 @@ func TestEncryptedPayload(t *testing.T) {
 		},
 			`{"unread":7,"sender":"hall@rooms.example.com","type":"groupchat","nickname":"Nurse","message":"hi"}`,
 			"", "high"},
+		{"private message in a room", []string{
+			`<message from='hall@rooms.example.com/Nurse' type='chat'><body>hi</body><x xmlns='http://jabber.org/protocol/muc#user'/></message>`,
+		},
+			`{"unread":7,"sender":"hall@rooms.example.com","type":"chat","nickname":"Nurse","message":"hi"}`,
+			"", "high"},
 		{"end-to-end encrypted, fallback text left out", []string{
 			`<message from='romeo@example.net/orchard' type='chat'><body>you cannot read this</body><encrypted xmlns='eu.siacs.conversations.axolotl'><payload/></encrypted></message>`,
 		},
