@@ -1,6 +1,8 @@
 package main
 
 import (
+	"cmp"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -12,6 +14,9 @@ import (
 // in the queue of a session, or in the output of a connection. Each waiting
 // stanza counts against its sender. A sender who has used up its share gets an
 // error. The server never drops a stanza to make room for another one.
+//
+// Typing notifications use no share, so that they cannot take the place of a
+// text. They have a limit of their own, beyond which new ones are dropped.
 
 // All sizes are in bytes of memory; see [element.Element.Size].
 const (
@@ -30,6 +35,9 @@ const (
 	maxOverflow = 12 << 20
 	// maxPresence limits a client's presence, which is copied to all contacts.
 	maxPresence = 16 << 10
+	// maxTyping limits the typing notifications that wait for a session or a
+	// component. It has room for about 150.
+	maxTyping = 128 << 10
 )
 
 // A claim is the memory that a waiting stanza uses, and who has sent it.
@@ -40,11 +48,16 @@ type claim struct {
 	domain string
 	acct   *account // the sender's account, or nil
 	size   int
+	// typing is the size of a typing notification, whose other fields are zero.
+	typing int
 }
 
 // claim returns the claim for a stanza whose sender the server has checked.
 func (s *Server) claim(from string, st *element.Element) claim {
 	const bookkeeping = 256
+	if isTyping(st) {
+		return claim{typing: st.Size() + bookkeeping}
+	}
 	c := claim{sender: addr.Bare(from), size: st.Size() + bookkeeping}
 	if domain := addr.Domain(c.sender); domain == s.domain {
 		c.acct = s.owner(c.sender)
@@ -61,9 +74,41 @@ func (s *Server) claim(from string, st *element.Element) claim {
 	return c
 }
 
+const nsChatStates = "http://jabber.org/protocol/chatstates"
+
+// isTyping reports whether st is a typing notification, or its carbon copy.
+// That is a small message whose only content is a chat state (XEP-0085).
+func isTyping(st *element.Element) bool {
+	if st.Name.Local != "message" {
+		return false
+	}
+	carbon := cmp.Or(st.Child(nsCarbons, "received"), st.Child(nsCarbons, "sent"))
+	m := cmp.Or(carbon.Find("message"), st)
+	if m.Child(nsChatStates, "") == nil {
+		return false
+	}
+	return !slices.ContainsFunc(m.Children(), isContent) && st.Size() <= minShare
+}
+
+// isContent reports whether a child of a message is more than a chat state, or
+// an element that clients, rooms and servers add to any message.
+func isContent(c *element.Element) bool {
+	switch c.Name.Space {
+	case nsChatStates, nsStanID, nsCarbons, "urn:xmpp:delay", "urn:xmpp:occupant-id:0",
+		"http://jabber.org/protocol/nick":
+		return false
+	case nsHints:
+		return c.Name.Local == "store"
+	case nsRoomUser: // the empty element marks a private message
+		return c.First() != nil
+	}
+	return !c.Is("", "thread")
+}
+
 // A backlog counts the stanzas that wait for an account or a component.
 type backlog struct {
-	total atomic.Int64
+	total  atomic.Int64
+	typing atomic.Int64 // not part of total
 
 	mu sync.Mutex
 	by map[string]int // by claim.sender and by claim.domain
@@ -83,10 +128,12 @@ func (b *backlog) admits(c claim, copies int) bool {
 	return fits(c.sender, maxBacklog, 3) && (c.domain == "" || fits(c.domain, maxBacklog, 2))
 }
 
-func (b *backlog) add(c claim)    { b.change(c, c.size) }
-func (b *backlog) remove(c claim) { b.change(c, -c.size) }
+func (b *backlog) add(c claim)    { b.change(c, 1) }
+func (b *backlog) remove(c claim) { b.change(c, -1) }
 
-func (b *backlog) change(c claim, size int) {
+func (b *backlog) change(c claim, sign int) {
+	b.typing.Add(int64(sign * c.typing))
+	size := sign * c.size
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.by == nil {
@@ -135,6 +182,14 @@ func (x *session) count(o *outgoing) {
 	o.claim = x.acct.srv.claim(from.Get("from"), o.el)
 	x.acct.backlog.add(o.claim)
 	x.waiting.Add(int64(o.claim.size))
+	x.typing.Add(int64(o.claim.typing))
+}
+
+// release removes a claim that count has added.
+func (x *session) release(c claim) {
+	x.acct.backlog.remove(c)
+	x.waiting.Add(-int64(c.size))
+	x.typing.Add(-int64(c.typing))
 }
 
 // uncount removes stanzas from the backlog as soon as they have left the output
@@ -147,8 +202,7 @@ func (x *session) uncount(os ...outgoing) {
 	}
 	remove := func() {
 		for _, c := range claims {
-			x.acct.backlog.remove(c)
-			x.waiting.Add(-int64(c.size))
+			x.release(c)
 		}
 	}
 	if t := x.stream; t != nil {
