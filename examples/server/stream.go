@@ -466,7 +466,10 @@ func (s *Server) serveComponent(t *stream, loggedIn func()) error {
 	return err
 }
 
-var errHandshake = errors.New("the component could not log in")
+var (
+	errHandshake     = errors.New("the component could not log in")
+	errComponentFrom = errors.New("a stanza has no attribute from in the component's domain")
+)
 
 // shakeHands authenticates a component and returns its domain. A component with
 // its own secret replaces an older connection, which is probably dead. A
@@ -536,7 +539,7 @@ func (s *Server) readComponent(t *stream, name string) error {
 		from, err := s.addresses.parse(st.Get("from"))
 		if err != nil || from.Domainpart() != name {
 			t.close("invalid-from")
-			return errHandshake
+			return errComponentFrom
 		}
 		if st.Name.Space == "" {
 			s.accept(st.Set("from", from.String()))

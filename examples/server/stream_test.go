@@ -121,6 +121,15 @@ func TestComponents(t *testing.T) {
 	})
 }
 
+func TestWrongSenderOfComponentIsLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var logged output
+		w := newWorldLogged(t, 1, push.Policy{}, slog.New(slog.NewTextHandler(&logged, nil)))
+		w.ok(w.svc.Send(element.New("", "message", "from", "romeo@localhost")))
+		logged.waitFor(t, "component disconnected.*(attribute from)")
+	})
+}
+
 // TestHandshakeFirst checks that a component gets the reply to its handshake
 // before any other stanza.
 func TestHandshakeFirst(t *testing.T) {
