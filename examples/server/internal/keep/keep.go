@@ -163,11 +163,7 @@ func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err err
 		return nil, err
 	}
 	k.db.SetMaxIdleConns(4)
-	k.conn, err = k.db.Conn(context.Background())
-	if err == nil {
-		err = k.migrate(schema)
-	}
-	if err != nil {
+	if err := k.connect(schema); err != nil {
 		k.db.Close()
 		return nil, fmt.Errorf("%s: %w", filepath.Join(dir, name), err)
 	}
@@ -199,6 +195,18 @@ func (k *Keep) createFile(dir, name string) (string, error) {
 		"wal_autocheckpoint(4000)",
 	}}
 	return "file:" + (&url.URL{Path: path}).EscapedPath() + "?" + pragmas.Encode(), nil
+}
+
+// connect sets k.conn, and brings the tables up to date.
+func (k *Keep) connect(schema []string) (err error) {
+	if k.conn, err = k.db.Conn(context.Background()); err != nil {
+		return err
+	}
+	if err := k.migrate(schema); err != nil {
+		k.conn.Close() // closing k.db would leave it open, with its transaction
+		return err
+	}
+	return nil
 }
 
 // migrate applies the steps of the schema that the file does not have yet.

@@ -232,3 +232,15 @@ func TestMigration(t *testing.T) {
 		t.Errorf("Open with an older schema: got %v, want ErrNewer", err)
 	}
 }
+
+// A failed migration must not leave the file locked by its transaction.
+func TestOpenAfterFailedMigration(t *testing.T) {
+	dir := t.TempDir()
+	_, err := Open(dir, "test.db", []string{"DROP TABLE missing"}, slog.New(slog.DiscardHandler))
+	if err == nil {
+		t.Fatal("Open has accepted a step that fails")
+	}
+	if err := open(t, dir).Close(); err != nil {
+		t.Fatal(err)
+	}
+}
