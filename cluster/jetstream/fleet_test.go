@@ -322,9 +322,14 @@ func (p *proc) tryStart() error {
 	require.NoError(p.f.t, stderr.Close())
 	said := make(chan string, 1)
 	go func() {
+		defer close(said)
 		defer logs.Close()
 		said <- p.read(logs)
 	}()
+	p.f.t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		<-said // read must not log after the test
+	})
 	line, err := bufio.NewReader(out).ReadString('\n')
 	if err != nil {
 		text := <-said
@@ -366,7 +371,9 @@ func (p *proc) read(r io.Reader) (last string) {
 		}
 		if json.Unmarshal(sc.Bytes(), &l) != nil {
 			last = sc.Text()
-			fmt.Fprintln(os.Stderr, p.cfg.Name, last)
+			// This can be the trace of a crash. On os.Stderr, go test -json
+			// could attribute it to a parallel test that passes.
+			p.f.t.Log(p.cfg.Name, last)
 			continue
 		}
 		if strings.HasSuffix(l.Msg, "taken over") {

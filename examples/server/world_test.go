@@ -244,7 +244,7 @@ func startCommand(t testing.TB, cmd *exec.Cmd, dir string, args ...string) *proc
 		"127.0.0.1:0", "-component-secret", "s"), args...)
 	p.cmd.Env = append(os.Environ(), "SERVER_TEST_RUN=1")
 	if p.cmd.Stderr == nil {
-		p.cmd.Stderr = os.Stderr
+		p.cmd.Stderr = t.Output()
 	}
 	out, err := p.cmd.StdoutPipe()
 	if err != nil {
@@ -253,7 +253,10 @@ func startCommand(t testing.TB, cmd *exec.Cmd, dir string, args ...string) *proc
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { p.cmd.Process.Kill() })
+	t.Cleanup(func() {
+		p.cmd.Process.Kill()
+		p.cmd.Wait() // its output must not outlast the test
+	})
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {
 		if f := strings.Fields(lines.Text()); len(f) > 1 {

@@ -67,7 +67,7 @@ func startWebPush(t *testing.T, v *httptest.Server) webServer {
 	cmd.Env = append(os.Environ(), "SSL_CERT_FILE="+roots)
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second
-	cmd.Stderr = os.Stderr
+	cmd.Stderr = t.Output()
 	stdout, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
