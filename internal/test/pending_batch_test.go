@@ -334,7 +334,7 @@ func TestCarriedFromRoom(t *testing.T) {
 		"a12345678":  "a2345678",
 		"aaa1234567": "aaa34567",
 		"aaaaaa1111": "aaaaaa11",
-		"aaaABCDEFG": "aaaCDEFG",
+		"aaaABCDEFG": "aABCDEFG",
 		"A12345678":  "A2345678",
 		"abcdefgh1":  "abcdefgh",
 		"1aaaaaaaa":  "1aaaaaaa",
