@@ -23,6 +23,7 @@ import (
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -33,7 +34,7 @@ import (
 func TestIntegration(t *testing.T) {
 	var logged output
 	synctest.Test(t, func(t *testing.T) {
-		pushtest.Integration(t,
+		pushtest.Integration(testenv.WithoutHints(t),
 			func(t testing.TB, service func(iq []byte) [][]byte) pushtest.Server {
 				s, err := NewServer(Config{
 					Domain: pushtest.Host, ComponentSecret: "secret",
