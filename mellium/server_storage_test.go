@@ -2,6 +2,7 @@ package mellium_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/xml"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"mellium.im/xmpp/jid"
@@ -78,6 +80,14 @@ func (s *server) handleStored(c *client, e pushhost.Tokens) (done bool, err erro
 		return true, s.handlePresence(c, e)
 	case forged != "" && s.habit == "ends streams":
 		return true, errRefused
+	case forged != "" && s.habit == "reads on after an error":
+		s.send(c, tokens(`<error xmlns="http://etherx.jabber.org/streams">`+
+			`<invalid-from xmlns="urn:ietf:params:xml:ns:xmpp-streams"/></error>`))
+		c.managed = false
+		s.end(c, "no Close")
+		return true, nil
+	case forged != "" && s.habit == "vetoes after a forgery":
+		s.isWary.Store(true)
 	case forged != "" && s.mistake == "trusts from":
 		isFrom := func(a xml.Attr) bool { return a.Name.Local == "from" }
 		start.Attr[slices.IndexFunc(start.Attr, isFrom)].Value = forged
@@ -94,6 +104,12 @@ func (s *server) handleIQ(c *client, e pushhost.Tokens) (done bool, err error) {
 	case blocks && s.habit == "ends streams":
 		return true, errRefused
 	case blocks && s.habit == "only pretends to block":
+	case blocks && s.habit == "limits queries":
+		s.isWary.Store(true)
+	case s.isWary.Load() && s.habit == "limits queries":
+		const refusal = `<iq xmlns="jabber:client" type="error" id=%q><error type="wait"/></iq>`
+		s.send(c, tokens(fmt.Sprintf(refusal, attr(start, "id"))))
+		return true, nil
 	case blocks:
 		s.blocked[c.account()] = attr(item, "jid")
 	case query.Name.Space == "urn:xmpp:mam:2":
@@ -179,6 +195,30 @@ func (s *server) bypassesQueue(c *client, e pushhost.Tokens) bool {
 	return s.mistake == "stores while asleep" && c.asleep && isAlone && hasElement(e, "body")
 }
 
+// linger is called without the lock when a stream has ended with err. A slow
+// server closes the connection, and takes a second to change the session.
+func (s *server) linger(conn net.Conn, err error) {
+	habit := "slow after a logout"
+	if err != nil {
+		habit = "slow after a cut"
+	}
+	if s.habit == habit {
+		conn.Close()
+		time.Sleep(time.Second)
+	}
+}
+
+// VetoStanza is called without the lock. It distrusts the IP address of a
+// forger, which all clients of the test share.
+func (s *server) VetoStanza(*push.Registration, push.Stanza) string {
+	if s.isWary.Load() {
+		return "spam"
+	}
+	return ""
+}
+
+func (*server) VetoPublish(context.Context, *push.Notification) string { return "" }
+
 // count returns the h for <resumed/>.
 func (s *server) count(c *client) int {
 	if s.habit == "counts in batches" {
@@ -208,8 +248,14 @@ func TestIntegrationChecks(t *testing.T) {
 		{habit: "archives all"},
 		{habit: "sends a history"},
 		{habit: "counts in batches"},
+		{habit: "slow after a logout"},
+		{habit: "slow after a cut"},
+		{habit: "reads on after an error"},
+		{habit: "limits queries"},
+		{habit: "vetoes after a forgery"},
 	} {
 		b := build{sm: true, archive: true, stores: true, mistake: c.mistake, habit: c.habit}
+		b.local = c.habit == "slow after a cut" // Expire would end a forgotten session
 		t.Run(c.mistake+"+"+c.habit, func(t *testing.T) {
 			var f *failures // the cleanup can add to it
 			synctest.Test(t, func(t *testing.T) { f = b.run(t) })

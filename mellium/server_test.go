@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -56,6 +57,7 @@ type server struct {
 	build
 	push   *pushhost.Host
 	remote func(stanza []byte) [][]byte
+	isWary atomic.Bool // set by some habits when a client does something unusual
 
 	// mu guards the fields below, and those of the clients.
 	mu      sync.Mutex
@@ -187,6 +189,10 @@ func (s *server) serve(conn net.Conn) {
 		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool {
 			return c.JID.String() == id
 		})]
+		if !c.asleep {
+			s.mu.Unlock()
+			return
+		}
 		c.expiry.Stop()
 		c.asleep = false
 		c.acknowledge(resume)
@@ -221,6 +227,7 @@ func (s *server) serve(conn net.Conn) {
 		s.route(e)
 		return nil
 	}))
+	s.linger(conn, err)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -366,9 +373,12 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		_, err := router.HandleReply(service(iq)[0])
 		return err
 	}
+	config := push.Config{Host: pushtest.Host, Publisher: router, Strict: true}
+	if b.habit == "vetoes after a forgery" {
+		config.Veto = s
+	}
 	var err error
-	s.push, _, err = pushhost.New(push.Config{Host: pushtest.Host, Publisher: router, Strict: true},
-		push.New)
+	s.push, _, err = pushhost.New(config, push.New)
 	require.NoError(t, err)
 	s.push.Resending = pushhost.ResendWithToClient
 	t.Cleanup(func() {

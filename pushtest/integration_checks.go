@@ -59,6 +59,7 @@ func (s *story) playChecks() {
 			s.client.attempt(func() { c.logOut(c.devices[0]) })
 		}
 	}
+	time.Sleep(quietTime) // the server's cleanup may expect that all sessions have ended
 }
 
 // logIn connects a device, which logs out at the end of the check at the
@@ -79,7 +80,12 @@ func (c *check) logIn(account, resource string) *client {
 // that session could outlive the test.
 func (c *check) logOut(d *client) {
 	c.devices = slices.DeleteFunc(c.devices, func(other *client) bool { return other == d })
+	if d.streamError.Load() != nil && c.usesPushhost() && !c.hasSpareSession(d.account) {
+		d.Cut() // Config.Strict refuses even the stream's end tag after Session.Close
+		return
+	}
 	if c.canResume && d.conn != nil && d.session.IsGone() && c.hasSpareSession(d.account) {
+		time.Sleep(quietTime) // the server may have refused a resumption as too early
 		d.login()
 	}
 	d.Close()
@@ -248,9 +254,13 @@ func checkArchive(c *check) {
 	}
 	c.logOut(c.phone)
 	c.logIn("juliet", "laptop")
-	c.server.Route(c.message("juliet", body+`<no-permanent-store xmlns="urn:xmpp:hints"/>`))
-	if !c.rings(quietTime) {
-		return
+	// A slow server may still give the first message to the phone's session,
+	// whose end then rings the phone.
+	for range 2 {
+		c.server.Route(c.message("juliet", body+`<no-permanent-store xmlns="urn:xmpp:hints"/>`))
+		if !c.rings(quietTime) {
+			return
+		}
 	}
 	phone := c.logIn("juliet", "phone")
 	for range maxWait / quietTime { // an archive may write in the background
@@ -338,6 +348,10 @@ func checkFrom(c *check) {
 	node := c.node("juliet", "phone")
 	stranger := c.logIn("nurse", "laptop")
 	stranger.write(fmt.Appendf(nil, format, Service, c.phone.bareJID(), c.id(), node))
+	time.Sleep(settleTime)
+	if stranger.streamError.Load() != nil { // a further stanza would follow Session.Close
+		return
+	}
 	// A server that refuses the notice may stop answering the stranger.
 	if stranger.tryRequest(`type="get" to="`+stranger.bareJID()+`"`, discoInfo) == nil {
 		return
@@ -351,6 +365,14 @@ func checkFrom(c *check) {
 	}
 	if c.usesPushhost() && c.calls().Message == before.Message {
 		return // the server now distrusts Romeo too, who has the stranger's IP address
+	}
+	// If a new registration stays silent too, the silence has another cause.
+	phone := c.logIn("juliet", "phone")
+	c.enable(phone, "juliet", "phone")
+	c.logOut(phone)
+	c.write(romeo, body)
+	if !c.rings(quietTime) {
+		return
 	}
 	c.fail("a client has removed another user's registration; refuse or replace a " +
 		"forged attribute from before you call Host.Message or push.ParseAffiliation")
