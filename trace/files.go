@@ -6,14 +6,14 @@ import (
 	"bytes"
 	"cmp"
 	"compress/gzip"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"path"
 	"slices"
 	"strings"
-	"unicode/utf16"
+
+	"github.com/xmpp-push/push/internal/textfile"
 )
 
 // This file opens the files of a recording as operators pass them on: several
@@ -259,17 +259,8 @@ func firstTime(r io.Reader) (int64, error) {
 // decodeText converts a trace that is not compressed to UTF-8 text with one
 // JSON object a line.
 func decodeText(r *bufio.Reader) (*bufio.Reader, error) {
-	head, _ := r.Peek(4)
-	switch {
-	case bytes.HasPrefix(head, []byte{0xff, 0xfe}), isASCII16(head, 0, 1):
-		r = bufio.NewReaderSize(&utf16Reader{r: r, order: binary.LittleEndian}, bufferBytes)
-	case bytes.HasPrefix(head, []byte{0xfe, 0xff}), isASCII16(head, 1, 0):
-		r = bufio.NewReaderSize(&utf16Reader{r: r, order: binary.BigEndian}, bufferBytes)
-	}
-	if mark, _ := r.Peek(3); string(mark) == "\ufeff" {
-		_, _ = r.Discard(3)
-	}
-	head, _ = r.Peek(sniffBytes)
+	r = bufio.NewReaderSize(textfile.NewReader(r), bufferBytes)
+	head, _ := r.Peek(sniffBytes)
 	if err := foreignFormat(head); err != nil {
 		return nil, err
 	}
@@ -284,12 +275,6 @@ func decodeText(r *bufio.Reader) (*bufio.Reader, error) {
 		return bufio.NewReaderSize(newObjectReader(r, first[0] == '['), bufferBytes), nil
 	}
 	return r, nil
-}
-
-// isASCII16 reports whether head begins with two ASCII characters in UTF-16.
-// The arguments low and high are the positions of the bytes in each pair.
-func isASCII16(head []byte, low, high int) bool {
-	return len(head) >= 4 && head[low] != 0 && head[high] == 0 && head[high+2] == 0
 }
 
 // foreignFormat checks the first bytes of a file. If they belong to a format
@@ -324,34 +309,6 @@ func foreignFormat(head []byte) error {
 		return errors.New("this is a tar archive; unpack it, and pass the files")
 	}
 	return nil
-}
-
-// utf16Reader converts UTF-16 to UTF-8.
-type utf16Reader struct {
-	r     *bufio.Reader
-	order binary.ByteOrder
-	out   bytes.Buffer // converted text that Read has not returned yet
-}
-
-func (w *utf16Reader) Read(p []byte) (int, error) {
-	if w.out.Len() > 0 {
-		return w.out.Read(p)
-	}
-	b, err := w.r.Peek(4096)
-	if len(b) < 2 {
-		return 0, err
-	}
-	units := make([]uint16, len(b)/2)
-	for i := range units {
-		units[i] = w.order.Uint16(b[2*i:])
-	}
-	// The first half of a surrogate pair has to wait for the second one.
-	if last := len(units) - 1; err == nil && units[last]&0xfc00 == 0xd800 {
-		units = units[:last]
-	}
-	_, _ = w.r.Discard(2 * len(units))
-	w.out.WriteString(string(utf16.Decode(units)))
-	return w.out.Read(p)
 }
 
 // newlineReader is a reader that converts carriage returns to newlines.
