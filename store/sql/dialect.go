@@ -179,6 +179,13 @@ func isCharacterError(err error) bool {
 	return state == "22021" || state == "22P05"
 }
 
+// Windows has its own numbers for the errors of a lost connection. Package
+// syscall declares them only there, and no other system uses them.
+const (
+	errWindowsAborted = syscall.Errno(10053) // WSAECONNABORTED
+	errWindowsReset   = syscall.Errno(10054) // WSAECONNRESET
+)
+
 // isTransient reports whether a failed statement had no effect and may succeed
 // if it is repeated. Causes are another transaction that has locked the data,
 // and a connection that the server had closed.
@@ -202,7 +209,10 @@ func isTransient(err error) bool {
 		return isReadOnlyError(err)
 	}
 	// These errors occur if the server has closed an idle connection.
-	closed := []error{driver.ErrBadConn, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE}
+	closed := []error{
+		driver.ErrBadConn, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE,
+		errWindowsAborted, errWindowsReset,
+	}
 	for _, lost := range closed {
 		if errors.Is(err, lost) {
 			return !maybeCommitted(err)

@@ -40,6 +40,8 @@ func TestIsTransient(t *testing.T) {
 		{errors.New("conn closed"), true, false},
 		{reset, true, false},
 		{syscall.EPIPE, true, false},
+		{syscall.Errno(10053), true, false}, // Windows has aborted the connection
+		{syscall.Errno(10054), true, false}, // a reset on Windows
 		{syscall.ECONNREFUSED, false, false},
 		{errors.New("database is locked (5) (SQLITE_BUSY)"), true, true},
 		{errors.New("database table is locked: push_registrations (6)"), true, true},

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -227,9 +228,13 @@ func TestPassingErrorsAreNoFullDisk(t *testing.T) {
 	missing, err := openFile(filepath.Join(t.TempDir(), "missing.db"))
 	require.NoError(t, err)
 	defer missing.Close()
+	serverAway := syscall.EIO
+	if runtime.GOOS == "windows" {
+		serverAway = 64 // ERROR_NETNAME_DELETED
+	}
 	for name, err := range map[string]error{
 		"too many open files":        errors.Join(errCreateUndo, syscall.EMFILE),
-		"a file server is away":      errors.Join(errCreateUndo, syscall.EIO),
+		"a file server is away":      errors.Join(errCreateUndo, serverAway),
 		"pgx misses a certificate":   &os.PathError{Err: syscall.ENOENT},
 		"SQLite fails despite space": missing.Ping(),
 	} {
