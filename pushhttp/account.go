@@ -782,7 +782,7 @@ func filterOf(q url.Values) filter {
 		From:   q.Get("from"),
 		To:     q.Get("to"),
 		Events: q.Get("view") == "events",
-		Zone:   zoneOf(q.Get("tz")),
+		Zone:   zoneOf(q),
 		at:     formDate(q.Get("at"), time.UTC),
 	}
 	if f.Only == "no" { // the name in earlier versions
@@ -805,14 +805,21 @@ func formDate(s string, zone *time.Location) time.Time {
 	return t
 }
 
-// zoneOf returns a time zone by its name, or by its offset east of UTC in
-// minutes.
-func zoneOf(s string) *time.Location {
-	if m, err := strconv.Atoi(s); err == nil && m > -24*60 && m < 24*60 {
-		return time.FixedZone("", m*60)
-	}
-	if z, err := time.LoadLocation(s); err == nil && s != "Local" && len(s) <= 64 {
-		return z
+// zoneOf returns the viewer's time zone. The parameter tz has the zone's name,
+// or its offset east of UTC in minutes.
+//
+// A server without zone files knows no names, so the script also sends the
+// browser's current offset. A time before the last change of daylight saving
+// time is then off by that change. A program avoids this by importing
+// time/tzdata.
+func zoneOf(q url.Values) *time.Location {
+	for _, s := range []string{q.Get("tz"), q.Get("offset")} {
+		if m, err := strconv.Atoi(s); err == nil && m > -24*60 && m < 24*60 {
+			return time.FixedZone("", m*60)
+		}
+		if z, err := time.LoadLocation(s); err == nil && s != "Local" && len(s) <= 64 {
+			return z
+		}
 	}
 	return time.UTC
 }

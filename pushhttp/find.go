@@ -35,7 +35,7 @@ func (p *Handler) findPage(w http.ResponseWriter, r *http.Request, operator stri
 		p.redirect(w, "./")
 		return
 	}
-	what, at := p.splitQuestion(asked, zoneOf(q.Get("tz")))
+	what, at := p.splitQuestion(asked, zoneOf(q))
 	if what == "" {
 		p.redirect(w, pageURL("accounts", "at", at.UTC().Format(formTime)))
 		return

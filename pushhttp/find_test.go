@@ -185,6 +185,14 @@ func TestFind(t *testing.T) {
 		// The time is in the viewer's zone.
 		assert.Equal(t, "accounts?at=1999-12-31T23%3A30%3A00",
 			s.get(pageURL("find", "q", "00:30", "tz", "60")).Header().Get("Location"))
+		// The browser's offset counts only if the server does not know the zone.
+		for zone, want := range map[string]string{
+			"Unknown/Zone": "accounts?at=1999-12-31T23%3A30%3A00",
+			"UTC":          "accounts?at=2000-01-01T00%3A30%3A00",
+		} {
+			answer := s.get(pageURL("find", "q", "00:30", "tz", zone, "offset", "60"))
+			assert.Equal(t, want, answer.Header().Get("Location"), zone)
+		}
 		for _, what := range []string{
 			"julet@example.com", "nobody", "xmpp:", "@", "\x00", strings.Repeat("x", 5000), "99:99",
 		} {

@@ -50,7 +50,7 @@ function showZone() {
   $("zones").textContent = "Times are in " + (zone === "UTC" ? "UTC." : zone + " time.");
   for (const i of document.querySelectorAll("input.tz")) {
     i.disabled = zone === "UTC";
-    i.value = zone;
+    i.value = i.name === "offset" ? -new Date().getTimezoneOffset() : zone;
   }
 }
 

@@ -35,6 +35,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	_ "time/tzdata" // Windows and small containers have no zone files
 
 	"github.com/xmpp-push/push/internal/progress"
 	"github.com/xmpp-push/push/internal/textfile"
