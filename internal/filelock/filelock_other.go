@@ -1,6 +1,5 @@
 //go:build !(linux || darwin || freebsd || netbsd || openbsd || dragonfly || windows)
 
-// Package filelock prevents two processes from using the same folder.
 package filelock
 
 import "os"

@@ -1,6 +1,5 @@
 //go:build linux || darwin || freebsd || netbsd || openbsd || dragonfly
 
-// Package filelock prevents two processes from using the same folder.
 package filelock
 
 import (

@@ -1,4 +1,3 @@
-// Package filelock prevents two processes from using the same folder.
 package filelock
 
 import (

@@ -32,7 +32,8 @@ type Config struct {
 	// process still uses it, Start waits for that process to end. If it does
 	// not end in time, Start fails. If empty, a temporary directory is used.
 	// Close removes it, so no data survives the process. Only the user of the
-	// process can read the files.
+	// process can read the files. On Windows, they inherit the permissions of
+	// Dir instead.
 	Dir string
 	// Node is the server's name, which must be unique in the cluster. It is
 	// required if Cluster is set. Otherwise the default is "push".

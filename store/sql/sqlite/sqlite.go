@@ -19,6 +19,10 @@ import (
 // (synchronous=FULL), and readers do not wait for writers (WAL). The caller
 // must close the database.
 //
+// On Windows, the file inherits the permissions of its folder instead. On
+// macOS, a commit need not survive a power failure, because Open does not set
+// SQLite's pragma fullfsync, which flushes the cache of the drive.
+//
 // Deleted data is overwritten in the file (secure_delete). The write-ahead log
 // beside it, path-wal, can contain that data until the database is closed.
 //

@@ -43,7 +43,8 @@ func withFile(ctx context.Context, file, prefix string, f func(*sqlstore.Store) 
 }
 
 // createFile creates an empty file that only its owner can read, in the first
-// folder that allows it. The pattern is that of os.CreateTemp.
+// folder that allows it. The pattern is that of os.CreateTemp. On Windows, the
+// file inherits the permissions of the folder instead.
 func createFile(pattern string, folders ...string) (string, error) {
 	var errs []error
 	for _, folder := range folders {
