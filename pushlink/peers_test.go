@@ -715,12 +715,7 @@ func BenchmarkProsody(b *testing.B) {
 	s.start(b)
 	site, service := s.newSite(b, "plain"), s.service("plain")
 	require.NoError(b, site.Check(b.Context(), service))
-	own := func() time.Duration {
-		var u syscall.Rusage
-		require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
-		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-	}
-	before := own()
+	before := testenv.ProcessorTime(b)
 	b.ResetTimer()
 	var started atomic.Int64
 	var wg sync.WaitGroup
@@ -733,7 +728,7 @@ func BenchmarkProsody(b *testing.B) {
 	}
 	wg.Wait()
 	b.StopTimer()
-	link, prosody := own()-before, used()-toStart
+	link, prosody := testenv.ProcessorTime(b)-before, used()-toStart
 	b.ReportMetric(float64(link.Microseconds())/float64(b.N), "link-µs/op")
 	b.ReportMetric(float64(prosody.Microseconds())/float64(b.N), "prosody-µs/op")
 	if b.N > 1 {

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // taker is implemented by an Engine and a Node.
@@ -136,16 +136,6 @@ func benchEvent(i int) push.Event {
 	}}
 }
 
-// cpu returns the processor time of this process. On a busy machine, it is more
-// accurate than the elapsed time.
-func cpu() time.Duration {
-	var u syscall.Rusage
-	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) != nil {
-		return 0
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
-
 // drive passes b.N events to t from many goroutines, and reports the latencies.
 func drive(b *testing.B, goroutines int, t func(i int) taker) {
 	b.Helper()
@@ -191,10 +181,11 @@ func BenchmarkEvents(b *testing.B) {
 			b.Fatal(err)
 		}
 		live(b, func(int) taker { return e })
-		used := cpu()
+		used := testenv.ProcessorTime(b)
 		drive(b, 32, func(int) taker { return e })
 		b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "events/s")
-		b.ReportMetric(float64((cpu()-used).Nanoseconds())/1e3/float64(b.N), "cpu-µs/event")
+		spent := testenv.ProcessorTime(b) - used
+		b.ReportMetric(float64(spent.Nanoseconds())/1e3/float64(b.N), "cpu-µs/event")
 	})
 	for _, servers := range []int{1, 3} {
 		for _, wait := range []bool{false, true} {
@@ -230,7 +221,7 @@ func measure(b *testing.B, nodes []*Node, goroutines int, at func(i int) taker) 
 		}
 		return s
 	}
-	before, used := sum(), cpu()
+	before, used := sum(), testenv.ProcessorTime(b)
 	start := time.Now()
 	drive(b, goroutines, at)
 	accepted := time.Since(start)
@@ -242,7 +233,8 @@ func measure(b *testing.B, nodes []*Node, goroutines int, at func(i int) taker) 
 	}
 	decided := time.Since(start)
 	after := sum()
-	b.ReportMetric(float64((cpu()-used).Nanoseconds())/1e3/float64(b.N), "cpu-µs/event")
+	spent := testenv.ProcessorTime(b) - used
+	b.ReportMetric(float64(spent.Nanoseconds())/1e3/float64(b.N), "cpu-µs/event")
 	b.ReportMetric(float64(b.N)/accepted.Seconds(), "accepted/s")
 	b.ReportMetric(float64(b.N)/decided.Seconds(), "decided/s")
 	b.ReportMetric(float64(after.Appends-before.Appends)/float64(b.N), "appends/event")
@@ -272,7 +264,7 @@ func BenchmarkRinging(b *testing.B) {
 			}
 			// Notify each phone once before, because the first success of a day
 			// is written to the registration.
-			r.begin()
+			r.begin(b)
 			for i := range benchAccounts {
 				if _, err := at(i).Handle(b.Context(), benchEvent(i)); err != nil {
 					b.Fatal(err)
@@ -280,14 +272,14 @@ func BenchmarkRinging(b *testing.B) {
 			}
 			r.wait(b, benchAccounts)
 			b.Run("full", func(b *testing.B) {
-				r.begin()
+				r.begin(b)
 				measure(b, nodes, 512, at)
 				r.end(b, b.N)
 			})
 			b.Run("calm", func(b *testing.B) { r.pace(b, b.N, 1100*servers, at) })
 			b.Run("quiet", func(b *testing.B) { r.pace(b, min(b.N, 100), 10, at) })
 			b.Run("idle", func(b *testing.B) {
-				r.begin()
+				r.begin(b)
 				time.Sleep(time.Duration(min(b.N, 10)) * time.Second)
 				r.reportLoad(b)
 			})
@@ -298,7 +290,7 @@ func BenchmarkRinging(b *testing.B) {
 // pace raises events at a fixed rate per second, and reports the time from
 // Handle to the publish.
 func (r *rings) pace(b *testing.B, events, rate int, at func(i int) taker) {
-	r.begin()
+	r.begin(b)
 	var wg sync.WaitGroup
 	for i := range events {
 		time.Sleep(time.Until(r.began.Add(time.Duration(i) * time.Second / time.Duration(rate))))
@@ -318,7 +310,8 @@ func (r *rings) pace(b *testing.B, events, rate int, at func(i int) taker) {
 
 // reportLoad reports how much of one core was used since begin.
 func (r *rings) reportLoad(b *testing.B) {
-	b.ReportMetric(100*(cpu()-r.used).Seconds()/time.Since(r.began).Seconds(), "%core")
+	spent := testenv.ProcessorTime(b) - r.used
+	b.ReportMetric(100*spent.Seconds()/time.Since(r.began).Seconds(), "%core")
 }
 
 // rings is a Publisher that counts the events of its notifications, and
@@ -351,11 +344,14 @@ func (r *rings) Publish(_ context.Context, n *push.Notification) error {
 	return nil
 }
 
-func (r *rings) begin() {
+func (r *rings) begin(b *testing.B) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	benchRun++
-	r.num, r.took, r.began, r.used = 0, nil, time.Now(), cpu()
+	r.num = 0
+	r.took = nil
+	r.began = time.Now()
+	r.used = testenv.ProcessorTime(b)
 }
 
 // wait waits until want events have caused notifications.
@@ -375,7 +371,8 @@ func (r *rings) end(b *testing.B, events int) {
 	b.Helper()
 	r.wait(b, events)
 	b.ReportMetric(float64(events)/time.Since(r.began).Seconds(), "rung/s")
-	b.ReportMetric(float64((cpu()-r.used).Nanoseconds())/1e3/float64(events), "cpu-µs/rung")
+	spent := testenv.ProcessorTime(b) - r.used
+	b.ReportMetric(float64(spent.Nanoseconds())/1e3/float64(events), "cpu-µs/rung")
 	slices.Sort(r.took)
 }
 

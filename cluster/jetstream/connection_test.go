@@ -45,13 +45,6 @@ func joinOverNetwork(t *testing.T, offset int, opts ...nats.Option) (*Node, *pro
 	return n, f.procs[leader]
 }
 
-// suspend stops a process, and waits until it no longer runs.
-func suspend(t *testing.T, p *proc) {
-	p.signal(syscall.SIGSTOP)
-	_, err := syscall.Wait4(p.cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
-	require.NoError(t, err)
-}
-
 // untilAccepted repeats a message until n accepts it, and returns how long that
 // has taken.
 func untilAccepted(t *testing.T, n *Node) time.Duration {

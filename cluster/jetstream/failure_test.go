@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -137,9 +136,9 @@ func TestStop(t *testing.T) {
 	phones := f.connect("phone", 20, 0)
 	f.call(phones, 0)
 	began := time.Now()
-	f.procs[0].signal(syscall.SIGSTOP)
+	f.procs[0].pause(t)
 	time.Sleep(5 * time.Second) // the lease is 4 seconds, and a node may hang for 8
-	f.procs[0].signal(syscall.SIGCONT)
+	f.procs[0].resume()
 	f.owned()
 	time.Sleep(4 * time.Second)
 	assert.LessOrEqual(t, len(f.rangAfter(began, phones)), 1, "connected phones that were notified")
@@ -149,9 +148,9 @@ func TestStop(t *testing.T) {
 	for round := range rounds(5) {
 		time.Sleep(500 * time.Millisecond)
 		p := f.procs[round%3]
-		p.signal(syscall.SIGSTOP)
+		p.pause(t)
 		f.ownedBy(f.procs[(round+1)%3], f.procs[(round+2)%3])
-		p.signal(syscall.SIGCONT)
+		p.resume()
 		time.Sleep(2 * time.Second)
 		f.owned()
 	}
@@ -170,11 +169,11 @@ func TestOverloadedNodes(t *testing.T) {
 	before := l.n.Load()
 	for end := time.Now().Add(8 * time.Second); time.Now().Before(end); {
 		for _, p := range f.procs {
-			p.signal(syscall.SIGSTOP)
+			p.pause(t)
 		}
 		time.Sleep(200 * time.Millisecond)
 		for _, p := range f.procs {
-			p.signal(syscall.SIGCONT)
+			p.resume()
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

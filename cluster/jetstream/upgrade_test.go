@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
 	"testing"
 	"time"
 
@@ -58,10 +57,10 @@ func TestOutdatedNode(t *testing.T) {
 	}
 	l := f.load(60, 3, 5*time.Millisecond)
 	last := f.procs[2]
-	last.signal(syscall.SIGSTOP)
+	last.pause(t)
 	awaitLaterVersion(t, f.procs[:2])
 	time.Sleep(500 * time.Millisecond) // so that some of it is in the log
-	last.signal(syscall.SIGCONT)
+	last.resume()
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		st, err := last.status()
 		require.NoError(c, err)

@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -271,8 +271,12 @@ func TestTruncatedFiles(t *testing.T) {
 			status, _, stderr = command(t, "", torn)
 			assert.Less(t, status, 2, stderr)
 			if !compress {
-				all, err := exec.Command("cat", append([]string{torn}, fs[i+1:]...)...).Output()
-				require.NoError(t, err)
+				var all []byte
+				for _, name := range names[i:] {
+					content, err := os.ReadFile(name)
+					require.NoError(t, err)
+					all = append(all, content...)
+				}
 				status, out, stderr = command(t, string(all))
 				assert.Less(t, status, 2, stderr)
 				assert.Contains(t, out, "offline juliet@example.com")
@@ -317,7 +321,9 @@ func TestServe(t *testing.T) {
 	fs := files(t, recorded(t, true))
 	in, opened, err := openAll(fs, nil, nil)
 	require.NoError(t, err)
-	defer opened[0].Close()
+	for _, f := range opened {
+		defer f.Close()
+	}
 	var stderr bytes.Buffer
 	w, err := readAll(in, options{}, &stderr)
 	require.NoError(t, err)
@@ -622,7 +628,7 @@ func TestFlagsWithoutEffect(t *testing.T) {
 		{[]string{"-why", "m1", "-since", "1s"}, "-since has no effect with -why", 0},
 		{[]string{"-policy", "SkipPlain=true", "-trouble"}, "-trouble has no effect with -policy", 0},
 		{[]string{"-policy", "Services=a.example:loud", "-policy", "Services=b.example:loud"}, "Services replaces the earlier list", 0},
-		{[]string{"recording.jsonl", "-summary"}, "no such file", 2},
+		{[]string{"recording.jsonl", "-summary"}, syscall.ENOENT.Error(), 2},
 		{[]string{"--", "-summary"}, "write flags before the names of files", 2},
 		{[]string{"-since", "10s", "-until", "5s"}, "-until is not after -since", 0},
 		{[]string{"-why", "m1", "-user", "romeo@example.com"}, "nothing is known of m1 romeo@example.com", 1},

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -20,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
 	"github.com/xmpp-push/push/store/sql/postgres"
@@ -402,16 +404,13 @@ func TestContextEndsWhileLocked(t *testing.T) {
 }
 
 func TestSQLiteFileIsPrivate(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("files have no permission bits")
+	}
 	d := newSQLite(t)
 	mustEnable(t, d.open(t, nil), registration(account(0), "n1", 0), 5)
 	for _, suffix := range []string{"", "-wal", "-shm"} {
-		info, err := os.Stat(d.where + suffix)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if info.Mode().Perm()&0o077 != 0 {
-			t.Errorf("others may read the file%s: %v", suffix, info.Mode())
-		}
+		testenv.CheckPrivate(t, d.where+suffix)
 	}
 }
 

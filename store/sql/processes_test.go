@@ -132,7 +132,8 @@ func init() {
 				log.Fatal(err)
 			}
 			if strconv.Itoa(i) == die {
-				_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
+				self, _ := os.FindProcess(os.Getpid())
+				_ = self.Kill()
 			}
 			if _, err := os.Stdout.WriteString(strconv.Itoa(i) + "\n"); err != nil {
 				return
@@ -197,6 +198,9 @@ func survivor(round string, i int) push.Registration {
 func TestKill(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills many processes")
+	}
+	if runtime.GOOS == "windows" {
+		t.Skip("only Unix tells a killed process from one that has failed")
 	}
 	t.Parallel()
 	backends(t, func(t *testing.T, d database) {

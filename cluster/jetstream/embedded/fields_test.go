@@ -36,7 +36,7 @@ func TestConfig(t *testing.T) {
 		_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "a"})
 		return err
 	}, map[string]configtest.Values{
-		"Dir":       {Works: []any{"", t.TempDir()}, Refused: []any{"/dev/null/x"}},
+		"Dir":       {Works: []any{"", t.TempDir()}, Refused: []any{"embedded.go/x"}},
 		"Node":      {Works: []any{"", "a-1"}, Refused: []any{"a b", "a.b", "*", ">"}},
 		"Listen":    {Works: []any{"", "127.0.0.1:0", "localhost:0"}, Refused: []any{"127.0.0.1", ":x", "127.0.0.1:65536", "127.0.0.1:-1"}},
 		"Cluster":   {Works: []any{""}}, // see TestStartRefuses

@@ -16,7 +16,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -564,23 +563,15 @@ func replayTime(b *testing.B, recs []*trace.Record) float64 {
 			published++
 		}
 	})
-	start := processorTime(b)
+	start := testenv.ProcessorTime(b)
 	for _, rec := range recs {
 		if err := r.Step(rec); err != nil {
 			b.Fatal(err)
 		}
 	}
-	took := processorTime(b) - start
+	took := testenv.ProcessorTime(b) - start
 	if published == 0 {
 		b.Fatal("nothing was published")
 	}
 	return float64(took.Nanoseconds()) / float64(len(recs))
-}
-
-func processorTime(b *testing.B) time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		b.Fatal(err)
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

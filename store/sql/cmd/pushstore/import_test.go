@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"runtime"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 	"unicode/utf16"
@@ -451,13 +450,13 @@ func TestImportFromStalledPipe(t *testing.T) {
 	require.NoError(t, err)
 	defer r.Close()
 	defer w.Close()
-	require.NoError(t, r.SetReadDeadline(time.Now().Add(20*time.Second)))
+	giveUp := time.AfterFunc(20*time.Second, func() { w.Close() })
 	ctx, interrupt := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer interrupt()
 	c := new(cli)
 	_, _, err = c.rereadable(ctx, r)
 	require.Error(t, err)
-	assert.NotErrorIs(t, err, os.ErrDeadlineExceeded)
+	assert.True(t, giveUp.Stop(), "the import has waited for the end of the pipe")
 }
 
 // TestPlanIsSmall checks that a million lines fit into 500 MB. The collector
@@ -536,21 +535,16 @@ func benchmarkBulk(b *testing.B, database string) {
 		require.NoError(b, w.Flush())
 		require.NoError(b, file.Close())
 	}
-	processorTime := func() time.Duration {
-		var usage syscall.Rusage
-		require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
-		return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
-	}
 	pushstore := func(command string) {
 		args := append([]string{"-database", database}, strings.Fields(command)...)
 		require.NoError(b, run(b.Context(), args, io.Discard, io.Discard))
 	}
 	measure := func(step, command string) {
 		began := time.Now()
-		used := processorTime()
+		used := testenv.ProcessorTime(b)
 		pushstore(command)
 		b.ReportMetric(time.Since(began).Seconds(), step+"-s")
-		b.ReportMetric((processorTime() - used).Seconds(), step+"-cpu-s")
+		b.ReportMetric((testenv.ProcessorTime(b) - used).Seconds(), step+"-cpu-s")
 	}
 	pushstore("migrate")
 	measure("import", "import -write first.csv")

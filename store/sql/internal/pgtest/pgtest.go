@@ -1,5 +1,3 @@
-//go:build unix
-
 // Package pgtest runs a PostgreSQL server for tests, in a temporary directory
 // and on a free port.
 package pgtest
@@ -15,10 +13,10 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -39,12 +37,15 @@ type Server struct {
 
 	bin        string
 	port       int
-	durable    bool                // commits survive a failure of the machine
-	credential *syscall.Credential // user that runs the server, or nil for the current user
+	durable    bool        // commits survive a failure of the machine
+	credential *credential // user that runs the server, or nil for the current user
 	command    *exec.Cmd
 	alive      io.Closer // standard input of command; closing it stops the server
 	pid        int
 }
+
+// credential has the IDs of a user and a group.
+type credential struct{ uid, gid int }
 
 // programDir returns the directory that contains PostgreSQL's programs. It
 // looks for initdb in PATH, then asks pg_config, and then tries the directories
@@ -88,6 +89,9 @@ func needPrograms(tb testing.TB) string {
 	tb.Helper()
 	if testing.Short() {
 		tb.Skip("starts PostgreSQL")
+	}
+	if runtime.GOOS == "windows" {
+		tb.Skip("controls PostgreSQL with a shell and signals, which only Unix has")
 	}
 	bin, err := programDir()
 	skipIfMissing(tb, err)
@@ -251,14 +255,14 @@ func prepare(bin string, durable bool) (*Server, error) {
 		}
 		uid, _ := strconv.Atoi(u.Uid)
 		gid, _ := strconv.Atoi(u.Gid)
-		s.credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
+		s.credential = &credential{uid: uid, gid: gid}
 	}
 	var err error
 	if s.Dir, err = os.MkdirTemp("", "pgtest"); err != nil {
 		return nil, err
 	}
 	if s.credential != nil {
-		err = os.Chown(s.Dir, int(s.credential.Uid), int(s.credential.Gid))
+		err = os.Chown(s.Dir, s.credential.uid, s.credential.gid)
 	}
 	return s, err
 }
@@ -267,7 +271,7 @@ func prepare(bin string, durable bool) (*Server, error) {
 func (s *Server) run(program string, args ...string) error {
 	c := exec.Command(program, args...)
 	c.Dir = s.Dir
-	c.SysProcAttr = &syscall.SysProcAttr{Credential: s.credential}
+	c.SysProcAttr = s.processAttributes()
 	if out, err := c.CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w\n%s", program, err, out)
 	}
@@ -301,7 +305,7 @@ func (s *Server) serve(signal, program string, args ...string) error {
 		cat >/dev/null; kill -` + signal + ` $pid 2>/dev/null; wait $pid`
 	s.command = exec.Command("sh", append([]string{"-c", script, "sh", program}, args...)...)
 	s.command.Dir = s.Dir
-	s.command.SysProcAttr = &syscall.SysProcAttr{Credential: s.credential, Setpgid: true}
+	s.command.SysProcAttr = s.processAttributes()
 	in, err := s.command.StdinPipe()
 	if err != nil {
 		return err
@@ -357,44 +361,6 @@ func (s *Server) Stop() {
 	_ = s.alive.Close()
 	_ = s.command.Wait()
 	s.command = nil
-}
-
-// Crash stops the server at once, without a shutdown checkpoint.
-func (s *Server) Crash() {
-	_ = syscall.Kill(s.pid, syscall.SIGQUIT)
-	s.Stop()
-}
-
-// Pause suspends the server's processes until the returned function is called.
-// Connections stay open, but the server does not answer, as on an overloaded
-// machine.
-func (s *Server) Pause() (resume func()) {
-	var stopped []int
-	signal := func(pid int) {
-		if syscall.Kill(pid, syscall.SIGSTOP) == nil {
-			stopped = append(stopped, pid)
-		}
-	}
-	signal(s.pid) // first, so that the server starts no further processes
-	stats, _ := filepath.Glob("/proc/[0-9]*/stat")
-	for _, file := range stats {
-		data, err := os.ReadFile(file)
-		if err != nil {
-			continue
-		}
-		// Rest begins with the state and the parent's ID.
-		_, rest, _ := strings.Cut(string(data), ") ")
-		if f := strings.Fields(rest); len(f) > 1 && f[1] == strconv.Itoa(s.pid) {
-			if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil {
-				signal(pid)
-			}
-		}
-	}
-	return sync.OnceFunc(func() {
-		for _, pid := range stopped {
-			_ = syscall.Kill(pid, syscall.SIGCONT)
-		}
-	})
 }
 
 func (s *Server) remove() {

@@ -1,0 +1,33 @@
+//go:build unix
+
+package testenv
+
+import (
+	"os"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// ProcessorTime returns the processor time that the process has used. On a busy
+// machine, it is more accurate than the elapsed time.
+func ProcessorTime(tb testing.TB) time.Duration {
+	tb.Helper()
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
+		tb.Fatal(err)
+	}
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// CheckPrivate checks that only its owner can read and write a file.
+func CheckPrivate(tb testing.TB, file string) {
+	tb.Helper()
+	info, err := os.Stat(file)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	if mode := info.Mode().Perm(); mode != 0o600 {
+		tb.Errorf("%s has the mode %#o, want 0600", file, mode)
+	}
+}
