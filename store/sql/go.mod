@@ -6,7 +6,6 @@ require (
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
 	github.com/xmpp-push/push v0.0.0-20261231055506-dede146515be
-	golang.org/x/text v0.45.0
 	mellium.im/xmpp v0.23.0
 	modernc.org/sqlite v1.64.0
 )
@@ -25,6 +24,7 @@ require (
 	golang.org/x/net v0.65.0 // indirect
 	golang.org/x/sync v0.25.0 // indirect
 	golang.org/x/sys v0.51.0 // indirect
+	golang.org/x/text v0.45.0 // indirect
 	mellium.im/reader v0.1.0 // indirect
 	mellium.im/sasl v0.3.2 // indirect
 	mellium.im/xmlstream v0.15.4 // indirect
