@@ -1,0 +1,43 @@
+# Runs the README's two commands, and the checks that need no other servers.
+# .ci/run has all checks.
+name: test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - run: go run ./examples/server -demo -once
+      - run: go test -short work
+
+  lint:
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true # govulncheck also reports faults of Go itself
+          cache-dependency-path: "**/go.sum"
+      - run: .ci/lint
+      # hosts/jackal is left out, because it keeps the old version of gRPC that
+      # jackal requires.
+      - run: go list work | grep -v /hosts/jackal | xargs go run golang.org/x/vuln/cmd/govulncheck@v1.11.0
