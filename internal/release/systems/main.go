@@ -1,15 +1,13 @@
-// Command systems reports code in the repository's modules that does not
-// compile for other systems. It only parses the code and checks its types,
+// Command systems reports code and tests in the repository's modules that do
+// not compile for other systems. It only parses the code and checks its types,
 // which takes a fraction of the time of compiling it.
 //
 //	systems windows darwin linux/386
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
-	"os/exec"
 	"runtime/debug"
 	"strings"
 
@@ -26,37 +24,22 @@ func main() {
 }
 
 func run(systems []string) error {
-	out, err := exec.Command("go", "work", "edit", "-json").Output()
-	if err != nil {
-		return fmt.Errorf("go work edit: %w", err)
-	}
-	var work struct{ Use []struct{ DiskPath string } }
-	if err := json.Unmarshal(out, &work); err != nil {
-		return err
-	}
-	var patterns []string
-	for _, m := range work.Use {
-		// The servers to which these modules belong need not support all
-		// systems.
-		if !strings.HasPrefix(m.DiskPath, "./hosts/") {
-			patterns = append(patterns, m.DiskPath+"/...")
-		}
-	}
 	for _, system := range systems {
 		goos, arch, _ := strings.Cut(system, "/")
 		cfg := &packages.Config{
 			Mode: packages.NeedName | packages.NeedImports | packages.NeedDeps |
 				packages.NeedTypes | packages.NeedSyntax | packages.NeedTypesSizes,
-			Env: append(os.Environ(), "GOOS="+goos, "GOARCH="+arch, "CGO_ENABLED=0"),
+			Env:   append(os.Environ(), "GOOS="+goos, "GOARCH="+arch, "CGO_ENABLED=0"),
+			Tests: true,
 		}
-		all, err := packages.Load(cfg, patterns...)
+		all, err := packages.Load(cfg, "work")
 		if err != nil {
 			return err
 		}
 		if n := packages.PrintErrors(all); n > 0 {
 			return fmt.Errorf("%d errors for %s", n, system)
 		}
-		fmt.Printf("%d packages compile for %s\n", len(all), system)
+		fmt.Printf("all packages and their tests compile for %s\n", system)
 	}
 	return nil
 }
