@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"path"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -28,7 +29,7 @@ func TestWorkspaceSums(t *testing.T) {
 	}
 	t.Chdir(dir)
 	t.Setenv("GOWORK", filepath.Join(dir, "go.work"))
-	t.Setenv("GOPROXY", "file://"+filepath.Join(dir, "proxy"))
+	t.Setenv("GOPROXY", "file://"+path.Join("/", filepath.ToSlash(dir), "proxy"))
 	t.Setenv("GOSUMDB", "off")
 	t.Setenv("GOMODCACHE", t.TempDir())
 

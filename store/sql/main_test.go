@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -58,9 +59,11 @@ func backends(t *testing.T, test func(t *testing.T, d database)) {
 }
 
 func newSQLite(tb testing.TB) database {
-	return database{
-		sqlstore.SQLite, filepath.Join(tb.TempDir(), "push #1?.db"), "push_", sqlite.Open, nil,
+	name := "push #1?.db"
+	if runtime.GOOS == "windows" { // a name cannot contain a question mark
+		name = "push #1.db"
 	}
+	return database{sqlstore.SQLite, filepath.Join(tb.TempDir(), name), "push_", sqlite.Open, nil}
 }
 
 func newPostgres(tb testing.TB) database {

@@ -30,6 +30,8 @@ func TestStartRefuses(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer taken.Close()
+	_, errTaken := net.Listen("tcp", taken.Addr().String()) // each system has its own text
+	require.Error(t, errTaken)
 	other := []string{"127.0.0.1:6333"}
 	for says, cfg := range map[string]Config{
 		"Config.Dir:":                {Dir: file},
@@ -42,7 +44,7 @@ func TestStartRefuses(t *testing.T) {
 		`has "nats://host:1"`:        {Cluster: "127.0.0.1:0", Node: "a", Routes: []string{"nats://host:1"}, Secret: "s"},
 		"Config.Node is empty":       {Cluster: "127.0.0.1:0", Routes: other, Secret: "s"},
 		`Config.Node is "my server"`: {Node: "my server"},
-		"address already in use":     {Listen: taken.Addr().String(), Secret: "s"},
+		errTaken.Error():             {Listen: taken.Addr().String(), Secret: "s"},
 	} {
 		cfg.Wait = time.Minute
 		if cfg.Dir == "" {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"reflect"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -399,7 +400,9 @@ func TestObserver(t *testing.T) {
 		assert.Equal(w, []string{
 			"example.com", "push-enable", "archive-added", "sent 1", "fatal", "disabled",
 		}, slices.Compact(calls), "each node calls Started")
-		assert.Positive(w, deciding)
+		if runtime.GOOS != "windows" { // its clock is too coarse for a decision
+			assert.Positive(w, deciding)
+		}
 	})
 }
 
