@@ -122,7 +122,12 @@ func TestEnableWithoutOwner(t *testing.T) {
 		return <-result
 	}
 	ev := enable("juliet@example.com")
-	err := handle(ev)
+	// The account has no registration yet, so the PushDisable below needs a
+	// known session to reach the log.
+	ev.Session.ID = "phone"
+	_, err := n.Handle(t.Context(), push.SessionOpen{Session: ev.Session})
+	require.NoError(t, err)
+	err = handle(ev)
 	require.ErrorIs(t, err, ErrUndecided)
 	require.ErrorIs(t, err, ErrUnreachable,
 		"ErrUndecided must wrap ErrUnreachable, so that hosts try again")
