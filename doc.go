@@ -1,0 +1,142 @@
+// Package push decides when an XMPP server must wake a phone through its push
+// service (XEP-0357), and sends the notification.
+//
+// Most servers report their streams and messages to package
+// [github.com/xmpp-push/push/pushhost], which raises the events of this package
+// for them. A server on mellium.im/xmpp begins with package
+// [github.com/xmpp-push/push/mellium]. In this program, a phone enables push
+// and logs out. A message in offline storage then makes it ring:
+//
+//	ring := func(_ context.Context, n *push.Notification) error {
+//		fmt.Println("ring", n.Node) // a server sends an IQ to n.Service
+//		return nil
+//	}
+//	cfg := push.Config{Host: "example.com", Publisher: push.PublisherFunc(ring)}
+//	host, _, err := pushhost.New(cfg, push.New)
+//	if err != nil {
+//		log.Fatal(err)
+//	}
+//	defer host.Close(context.Background()) // waits for the notification
+//
+//	phone := host.Open(pushhost.Client{JID: "juliet@example.com/phone"})
+//	answer := phone.FromClient(pushhost.XML(`<iq type="set" id="1">
+//		<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone"/></iq>`))
+//	phone.ToClient(answer) // a server also writes it to the stream
+//	phone.Close()
+//
+//	message := pushhost.XML(`<message from="romeo@example.net/orchard"
+//		to="juliet@example.com" type="chat"><body>Hi</body></message>`)
+//	host.Message("juliet@example.com", "", message)
+//	host.Offline("juliet@example.com", message)
+//	// Output: ring phone
+//
+// An [Engine] receives the events, such as a lost connection or an archived
+// message. For each event it returns a [Decision], which says which of the
+// account's devices are notified, and why.
+//
+// In this documentation, "the host" means the server that embeds the package.
+// Config.Host is the domain of that server. pushhost.Host is the adapter that
+// turns the server's streams into events.
+//
+// # Start
+//
+// The guide [Push in your server] has every step that a server with pushhost
+// must take. Such a server needs only these names of this package:
+//
+//   - [Config] has the server's domain, its Publisher and its Store. [New]
+//     starts an [Engine] with it.
+//   - A [Router] sends publishes through the server, and reads the replies. It
+//     is the usual [Publisher].
+//   - A [Store] keeps each [Registration] across restarts. Package
+//     [github.com/xmpp-push/push/store/sql] has one.
+//   - [Offer] lists the features to announce to clients.
+//   - [Answer] is the reply to a client that enables push.
+//   - [Policy] holds the operator's settings. The defaults suit most servers.
+//
+// The next two sections list the names for a server that raises events itself.
+// The page [Raising events] has the steps for such a server.
+//
+// # Clients
+//
+// [ParseRequest] reads the requests with which clients enable and disable push.
+// It returns [ErrNotPush] for other stanzas. [Request.Answer] passes the
+// request to the Engine and returns the reply. [Offer.Features] lists the
+// features to announce. A [SessionID] identifies the client's connection.
+//
+// # Events
+//
+// Pass each event to [Engine.Handle] when it happens:
+//
+//   - sessions: [SessionOpen], [SessionClose], [HibernationStart],
+//     [HibernationEnd] and, after a restart, [SessionRestored]
+//   - stanzas for sessions: [StanzaQueued], [AckDelayed], [Acknowledged]
+//   - stored messages: [ArchiveAdded], [Offline]
+//   - rooms: [RoomMessage]
+//
+// [ParseStanza] returns the [Stanza] for an event. A stanza must have the same
+// ID in every event. [ArchiveID] returns a suitable ID.
+//
+// # Why a device was notified or not
+//
+// [Decision.Verdicts] has a [Reason] for each device. [Reason.Sentence] returns
+// the reason in words. [Config.Strict] and [Engine.Misuses] report missing and
+// wrong events.
+//
+// # Optional abilities
+//
+// Config has fields for further interfaces, which the host can implement.
+// [UnreadCounter], [SubscriptionCounter], [Contacts], [Chats], [Vetoer],
+// [Resumption] and [Liveness] give the Engine access to the host's data.
+//
+// An [Observer] is called with everything that the Engine does. Metrics,
+// recordings (package trace) and the inspector (package pushhttp) are based on
+// it. Package pushtest tests how a host uses the Engine.
+//
+// # Words
+//
+//   - A registration says which push service to notify of an account's events.
+//     Usually there is one for each of the user's devices.
+//   - A session is the login of a client. It is hibernated while its connection
+//     is lost and the client can still resume it (XEP-0198).
+//   - A session is bound to the registration that its client enabled.
+//   - To raise an event means to pass it to [Engine.Handle].
+//   - A registration is disabled after too many errors of its push service. It
+//     is then kept together with the last error, but not notified.
+//   - A silent wake-up is a notification that shows the user nothing.
+//
+// The Engine keeps the text of messages only if the policy includes it in
+// notifications, or if a client asks for it in encrypted form. It never logs
+// text or publish options.
+//
+// # For adapters and clusters
+//
+// A server does not need the following names.
+//
+// [Account] and [Service] implement the rules without a clock, goroutines,
+// locks or I/O. A cluster runs them in place of the Engine, together with
+// [OpenAccount], [RestoreAccount], [CheckEvent], [Facts], [Effects] and
+// [Result]. Its [Dispatcher] publishes for these [Accounts].
+//
+// Adapters for XML libraries use [IsRequest], [ReadReply], [PublishIQ],
+// [PublishMessage] and the other functions whose names begin with Read. A new
+// Store uses [Enroll], [Evict] and [Update], and can implement [Keeper],
+// [Reviver] and [DisabledLister].
+//
+// # Reading the source
+//
+// The files are best read in this order:
+//
+//   - events.go, rules.go: what happens, who is notified, and why.
+//   - stanza*.go: how a stanza is read, and what it means.
+//   - rules_*.go, decision*.go: the way from an event to the rules, and back.
+//   - account*.go, session*.go: the state that the rules use.
+//   - pending*.go: what waits for a device, and when it is sent, repeated or
+//     dropped. Begin with pending_pacer.go.
+//   - notification*.go: what the push service receives, and what it replies.
+//   - engine*.go: the clock, locks and goroutines. The Engine reads the
+//     registrations, calls the hooks, and passes each event to Account.Handle.
+//     It then calls the Publisher, and passes the reply to Account.End.
+//
+// [Push in your server]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
+// [Raising events]: https://github.com/xmpp-push/push/blob/main/docs/events.md
+package push
