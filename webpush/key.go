@@ -145,6 +145,9 @@ func (k *Key) GoString() string { return k.public }
 // creates it with a new key. Only the owner can read the file. Processes that
 // call KeyFile at the same time get the same key, if the file system has hard
 // links. KeyFile refuses a file of more than 1 MB.
+//
+// On Windows, the file inherits the permissions of its folder, so choose a
+// folder that others cannot read.
 func KeyFile(name string) (*Key, error) {
 	k, err := readKey(name)
 	if !errors.Is(err, fs.ErrNotExist) {

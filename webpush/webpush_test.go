@@ -34,6 +34,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/internal/test/device"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/webpush"
 )
 
@@ -659,9 +660,7 @@ func TestKeyFile(t *testing.T) {
 	for _, k := range keys {
 		assert.Equal(t, keys[0], k)
 	}
-	fi, err := os.Stat(name)
-	require.NoError(t, err)
-	assert.Zero(t, fi.Mode().Perm()&0o077)
+	testenv.CheckPrivate(t, name)
 	k, err := webpush.KeyFile(name)
 	require.NoError(t, err)
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s"} {

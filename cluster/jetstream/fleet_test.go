@@ -406,7 +406,6 @@ func (p *proc) kill() {
 	if p.cmd == nil {
 		return
 	}
-	_ = p.cmd.Process.Signal(syscall.SIGCONT)
 	_ = p.cmd.Process.Kill()
 	_ = p.cmd.Wait()
 	p.cmd, p.addr = nil, ""

@@ -129,6 +129,11 @@ func TestRecordKeepsOlder(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		// The Recorder closes the file only if it has used it, and Windows
+		// cannot rename an open file.
+		ping := push.Ping{Account: "juliet@example.com"}
+		r.Observer().Started(time.Now(), "example.com", push.Policy{})
+		r.Observer().Decided(1, time.Now(), ping, &push.Decision{Account: ping.Account}, 0)
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}

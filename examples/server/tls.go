@@ -221,7 +221,9 @@ func parseCertificate(files [][]byte) (*tls.Certificate, error) {
 // decodeBlocks returns the DER in each block of a PEM file. A file without such
 // blocks is taken to be DER itself.
 func decodeBlocks(file []byte) ([][]byte, error) {
-	text := strings.ReplaceAll(string(file), "\x00", "") // from UTF-16
+	// PEM is ASCII, so UTF-16 only adds zero bytes. A decoder would not do,
+	// because a file that was joined from several can mix encodings.
+	text := strings.ReplaceAll(string(file), "\x00", "")
 	blocks := pemBlock.FindAllStringSubmatch(text, -1)
 	if blocks == nil {
 		return [][]byte{file}, nil

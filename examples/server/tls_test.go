@@ -92,6 +92,7 @@ func TestCertificateFiles(t *testing.T) {
 		"byte order marks":     {bom + leaf.cert + bom + middle.cert, bom + leaf.key},
 		"CRLF":                 {strings.ReplaceAll(all, "\n", "\r\n")},
 		"UTF-16":               {string(wide)},
+		"mixed encodings":      {other.cert + string(wide)},
 		"indented":             {strings.ReplaceAll("\n"+all, "\n", "\n  ")},
 		"no line ends":         {strings.ReplaceAll(all, "\n", "")},
 		"other text":           {"Bag Attributes\n" + string(toPEM("EC PARAMETERS", []byte{6, 0})) + all + "# end"},

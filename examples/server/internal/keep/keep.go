@@ -1,5 +1,6 @@
 // Package keep stores data in SQLite. The database is in a file, where it
-// survives a crash of the process and a power failure, or in memory.
+// survives a crash of the process and a power failure, or in memory. On macOS,
+// a power failure can lose commits, because the pragma fullfsync is not set.
 //
 // Writes never block. They are queued, and one goroutine commits all queued
 // writes in one transaction. So a thousand writes need only one flush of the
