@@ -9,11 +9,11 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
-	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/retryafter"
 )
 
 // This file makes the HTTP requests of both vendors. The package departs from
@@ -185,15 +185,11 @@ const (
 	maxWait   = 24 * time.Hour // a faulty header must not silence a device for good
 )
 
-// retryWait returns the time to wait after an answer. The header Retry-After
-// has a number of seconds or a date (RFC 9110 §10.2.3).
+// retryWait returns the time to wait after an answer. retryAfter is the value
+// of its header Retry-After.
 func retryWait(status int, retryAfter string) time.Duration {
-	var wait time.Duration
-	if seconds, err := strconv.ParseUint(retryAfter, 10, 32); err == nil {
-		wait = time.Duration(seconds) * time.Second
-	} else if date, err := http.ParseTime(retryAfter); err == nil {
-		wait = time.Until(date)
-	} else if status == http.StatusTooManyRequests {
+	wait, ok := retryafter.Parse(retryAfter, time.Now())
+	if !ok && status == http.StatusTooManyRequests {
 		wait = quotaWait
 	}
 	return min(max(wait, minWait), maxWait)

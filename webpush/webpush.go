@@ -51,6 +51,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/retryafter"
 	crypt "github.com/xmpp-push/push/internal/webpush"
 )
 
@@ -478,13 +479,7 @@ func (p *Publisher) convertResponse(endpoint *url.URL, resp *http.Response, reas
 // contains a monotonic clock reading, and the pause does not last longer if the
 // system clock is set back.
 func retryAfter(resp *http.Response, now time.Time) time.Time {
-	value := strings.TrimSpace(resp.Header.Get("Retry-After"))
-	var wait time.Duration
-	if seconds, err := strconv.ParseUint(value, 10, 31); err == nil {
-		wait = time.Duration(seconds) * time.Second
-	} else if date, err := http.ParseTime(value); err == nil {
-		wait = date.Sub(now)
-	}
+	wait, _ := retryafter.Parse(resp.Header.Get("Retry-After"), now)
 	return now.Add(min(wait, time.Hour))
 }
 
