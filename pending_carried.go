@@ -64,10 +64,11 @@ const (
 	rankOlderInRoom                    // keptOccupants others have written since
 	rankOlderInChat                    // its sender has written again
 	rankOlderCall                      // a missed call whose caller has called again
-	rankMissedCall                     // a missed call whose caller has also written
 	rankLastPlain                      // it does not alert the user
-	rankCrowdedPrivate                 // keptOccupants others have written in private since
 	rankEarlierInRoom                  // fewer than keptOccupants others have written since
+	rankPrivateCall                    // like rankMissedCall, from an occupant
+	rankCrowdedPrivate                 // keptOccupants others have written in private since
+	rankMissedCall                     // a missed call whose caller has also written
 	rankLastInRoom
 	rankLastInChat
 	rankCall // a call only rings if the notification includes it
@@ -78,7 +79,8 @@ const (
 // occupant by writing once in the room, and often to the user.
 //
 // It is also the number of a room's private chats that rank like direct chats.
-// Further ones rank lower, because one person can take many nicknames.
+// One person can take many nicknames, so further ones give way to the last text
+// of each other chat, and to the last missed call of a direct chat.
 const keptOccupants = 2
 
 // keepRankOf returns the rank of list[i]. The oldest stanza of list is first.
@@ -103,6 +105,9 @@ func keepRankOf(list []*carriedStanza, i int) keepRank {
 	case isCrowded && (isPublic || st.Class == ClassPlain):
 		return rankOlderInRoom
 	case isMissed && hasTextOfCaller(list, st):
+		if inRoom {
+			return rankPrivateCall
+		}
 		return rankMissedCall
 	case isCrowded:
 		return rankCrowdedPrivate

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -106,16 +107,19 @@ func (b *heldBurst) carried() (ids []string) {
 	return ids
 }
 
-// randomChats returns chats that need the given number of places. Each needs
-// one. If a room has more than two private chats, the last but one writer of
-// each room is preferred to them, and so needs a place too.
-func randomChats(r *rand.Rand, places int) []string {
-	chats := strings.Fields("a b c d e f hall: yard: hall/0 hall/1 hall/2 hall/3 yard/0 yard/1")
+// randomChats returns as many chats as the eight places allow, and those of them
+// that call. Each chat needs a place, and so does a call while it rings. If a
+// room has more than two private chats, a missed call keeps its place.
+func randomChats(r *rand.Rand) (chats, callers []string) {
+	chats = strings.Fields("a b c d e f hall: yard: hall/0 hall/1 hall/2 hall/3 yard/0 yard/1")
 	r.Shuffle(len(chats), func(i, j int) { chats[i], chats[j] = chats[j], chats[i] })
-	if all := fmt.Sprint(chats[:places]); strings.Count(all, "hall/") > 2 {
-		places -= strings.Count(all, ":")
+	switch {
+	case r.IntN(2) == 0:
+		return chats[:8], nil
+	case strings.Count(fmt.Sprint(chats[:7]), "hall/") > 2:
+		return chats[:6], chats[:1]
 	}
-	return chats[:places]
+	return chats[:7], chats[:7]
 }
 
 // TestEachChatKeepsItsLastText plays random bursts of texts, calls and private
@@ -127,15 +131,14 @@ func TestEachChatKeepsItsLastText(t *testing.T) {
 	for seed := range uint64(300) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		b := newHeldBurst(t, devices[seed%3])
-		ringing := r.IntN(2) // a call needs a place while it rings
-		chats := randomChats(r, 8-ringing)
+		chats, callers := randomChats(r)
 		last := make(map[string]string)
-		for range 9 + r.IntN(40) {
+		for range 9 + r.IntN(80) {
 			chat := chats[r.IntN(1+r.IntN(len(chats)))] // some chats are rare
 			switch {
 			case strings.HasSuffix(chat, ":"):
 				last[chat] = b.text(fmt.Sprint(chat, r.IntN(4)))
-			case ringing > 0 && r.IntN(3) == 0:
+			case slices.Contains(callers, chat) && r.IntN(3) == 0:
 				b.missedCall(chat)
 			default:
 				last[chat] = b.text(chat)
@@ -160,9 +163,22 @@ func TestRepeatedCallsLeaveBeforeOtherMissedCall(t *testing.T) {
 func TestManyNicknamesDisplaceNoOtherChat(t *testing.T) {
 	b := newHeldBurst(t, registered("n1"))
 	want := []string{b.text("paris"), b.text("yard/nurse"), b.text("hall:romeo")}
-	b.text("hall:tybalt")
+	want = append(want, b.missedCall("paris"))
 	for i := range 9 {
 		b.text(fmt.Sprint("hall/tybalt", i))
+		b.missedCall(fmt.Sprint("hall/tybalt", i))
 	}
 	require.Subset(t, b.carried(), want)
+}
+
+// Four rooms leave enough places for a caller who has also written.
+func TestBusyRoomsDisplaceNoMissedCall(t *testing.T) {
+	b := newHeldBurst(t, registered("n1"))
+	b.text("paris")
+	call := b.missedCall("paris")
+	for i := range 4 {
+		b.text(fmt.Sprint("hall", i, ":romeo"))
+		b.text(fmt.Sprint("hall", i, ":nurse"))
+	}
+	require.Contains(t, b.carried(), call)
 }
