@@ -36,7 +36,7 @@ const (
 	// maxPresence limits a client's presence, which is copied to all contacts.
 	maxPresence = 16 << 10
 	// maxTyping limits the typing notifications that wait for a session or a
-	// component. It has room for about 150.
+	// component. It has room for about 150; see also isSurplusTyping.
 	maxTyping = 128 << 10
 )
 
@@ -90,12 +90,24 @@ func isTyping(st *element.Element) bool {
 	return !slices.ContainsFunc(m.Children(), isContent) && st.Size() <= minShare
 }
 
+// isSurplusTyping reports whether st is a typing notification that must be
+// dropped, given the size of those that wait. The end of typing has twice the
+// room, because a client that gets only the start shows the sender as typing.
+func isSurplusTyping(st *element.Element, waiting int64) bool {
+	if waiting <= maxTyping || !isTyping(st) {
+		return false
+	}
+	return waiting > 2*maxTyping || st.Find("composing") != nil
+}
+
 // isContent reports whether a child of a message is more than a chat state, or
 // an element that clients, rooms and servers add to any message.
 func isContent(c *element.Element) bool {
 	switch c.Name.Space {
 	case nsChatStates, nsStanID, nsCarbons, "urn:xmpp:delay", "urn:xmpp:occupant-id:0",
 		"http://jabber.org/protocol/nick":
+		return false
+	case "http://jabber.org/protocol/address": // as in Openfire's addRealJidToMessage
 		return false
 	case nsHints:
 		return c.Name.Local == "store"
