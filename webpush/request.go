@@ -3,6 +3,7 @@ package webpush
 import (
 	"bytes"
 	"encoding/xml"
+	"fmt"
 	"strings"
 
 	"mellium.im/xmpp/stanza"
@@ -149,6 +150,9 @@ func convertRequest(data []byte) (*request, error) {
 		r.useSignalKeys(payload)
 	default:
 		return nil, nil
+	}
+	if iq.GrowsTooMuch() {
+		return nil, fmt.Errorf("%w: too many uses of long namespaces", push.ErrStanza)
 	}
 	r.iq = iq.Append(nil)
 	return r, nil

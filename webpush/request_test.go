@@ -2,9 +2,11 @@ package webpush_test
 
 import (
 	"encoding/xml"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/webpush"
@@ -22,4 +24,15 @@ func TestIsRequest(t *testing.T) {
 	} {
 		assert.Equal(t, want, webpush.IsRequest(name), "%v", name)
 	}
+}
+
+// The converted request would repeat a long namespace for each element.
+func TestRequestThatGrowsTooMuch(t *testing.T) {
+	withWebClient(t, push.Policy{}, func(t *testing.T, c *webClient) {
+		extension := `<x xmlns:p="` + strings.Repeat("n", 2000) + `">` +
+			strings.Repeat("<p:a/>", 100) + "</x>"
+		iq := strings.Replace(enable2(atMozilla, "all", ""), "</enable>", extension+"</enable>", 1)
+		_, err := c.publisher.ParseRequest(phone, []byte(iq))
+		require.ErrorIs(t, err, push.ErrStanza)
+	})
 }
