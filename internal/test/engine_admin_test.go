@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -397,7 +396,7 @@ func replayed(t *testing.T, recording []byte) string {
 	for _, format := range []string{"text", "json"} {
 		cmd := exec.Command(bin, "-format", format)
 		cmd.Stdin = bytes.NewReader(recording)
-		cmd.Stderr = os.Stderr
+		cmd.Stderr = t.Output()
 		out, err := cmd.Output()
 		// A replay does not reproduce errors of a Store.
 		if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || exit.ExitCode() != 1 {
