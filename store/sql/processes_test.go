@@ -42,7 +42,7 @@ func begin(t *testing.T, cmd *exec.Cmd, env []string) *process {
 	}
 	p := &process{Cmd: cmd, lines: make(chan string, 10_000)}
 	p.Env = env
-	p.Stderr = os.Stderr
+	p.Stderr = t.Output()
 	var err error
 	if p.in, err = p.StdinPipe(); err != nil {
 		t.Fatal(err)
@@ -54,6 +54,11 @@ func begin(t *testing.T, cmd *exec.Cmd, env []string) *process {
 	if err := p.Start(); err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() {
+		_ = p.in.Close()
+		_ = p.Process.Kill()
+		_ = p.Wait() // its output must not outlast the test
+	})
 	go func() {
 		defer close(p.lines)
 		for s := bufio.NewScanner(out); s.Scan(); {
