@@ -669,7 +669,9 @@ func TestKeyFile(t *testing.T) {
 	require.NoError(t, os.WriteFile(name, []byte("not a key"), 0o600))
 	_, err = webpush.KeyFile(name)
 	assert.ErrorContains(t, err, name)
-	if os.Symlink(filepath.Join(t.TempDir(), "gone"), name+".link") == nil {
+	// Windows may refuse a symbolic link, and Wine only pretends to make it.
+	_ = os.Symlink(filepath.Join(t.TempDir(), "gone"), name+".link")
+	if _, err := os.Lstat(name + ".link"); err == nil {
 		_, err = webpush.KeyFile(name + ".link")
 		assert.ErrorIs(t, err, os.ErrNotExist)
 	}
