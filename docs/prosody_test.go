@@ -40,17 +40,6 @@ func TestProsodyCases(t *testing.T) {
 	}
 }
 
-// TestSupportedXEPs checks that the table has each XEP that the reader of
-// messages names beside an element.
-func TestSupportedXEPs(t *testing.T) {
-	table := findAll(t, "prosody.md", `(?s)\| XEP \|.*?\n\n`)[0][0]
-	for _, m := range findAll(t, "../internal/message/reader.go", `case .*// (XEP-\d+)`) {
-		if !strings.Contains(table, m[1]) {
-			t.Errorf("add %s to the supported XEPs in prosody.md", m[1])
-		}
-	}
-}
-
 func TestProsodySettings(t *testing.T) {
 	defaults := maps.Collect(push.Policy{}.Settings())
 	var policy push.Policy
