@@ -2,6 +2,7 @@ module github.com/xmpp-push/push/cluster/jetstream
 
 go 1.26.0
 
+// The modules of NATS are at the last versions that build with Go 1.26.
 require (
 	github.com/nats-io/jwt/v2 v2.8.3
 	github.com/nats-io/nats-server/v2 v2.15.3

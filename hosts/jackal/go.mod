@@ -2,6 +2,7 @@ module github.com/xmpp-push/push/hosts/jackal
 
 go 1.26.0
 
+// gRPC, fig and stravaganza stay at the versions that jackal requires.
 require (
 	github.com/go-kit/log v0.2.1
 	github.com/jackal-xmpp/stravaganza v1.5.0
