@@ -13,7 +13,8 @@ import (
 // This file reports the subscription requests that jackal stores (RFC 6121
 // §3.1.3). jackal does not tell modules whether a request is already pending
 // (processSubscribe in its pkg/module/roster). So the module remembers that
-// itself. If it has forgotten a request, a repetition alerts once more.
+// itself, in memory. If it has forgotten a request, as after a restart, a
+// repetition alerts once more, even if its sender is already subscribed.
 
 // request is a subscription request from one bare JID to another.
 type request struct{ from, to string }
