@@ -115,9 +115,10 @@ func mustShowAll(n *push.Notification, endpoint *url.URL) bool {
 //
 // At Mozilla's service, the summaries of a chat have the same topic. Firefox
 // ends a subscription after a few messages whose banner is gone three seconds
-// later (PushService.sys.mjs, _updateQuota). Without the topic, a user who
-// closes one banner would be charged for each message that it has replaced. But
-// the topic shows which messages have the same sender, so a client that hides
+// later (PushService.sys.mjs, _updateQuota). It allows 16 between two visits,
+// and fewer after days without a visit. Without the topic, a user who closes
+// one banner would be charged for each message that it has replaced. But the
+// topic shows which messages have the same sender, so a client that hides
 // senders gets none.
 //
 // Other messages have no topic. Google's service keeps the messages of only

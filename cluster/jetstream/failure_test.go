@@ -185,7 +185,8 @@ func TestOverloadedNodes(t *testing.T) {
 // TestNotifiedAfterKill kills a process to which 100 phones are connected. Each
 // of them must be notified of a message that arrives right afterwards, 99 of
 // them within the time of a failover. Phones that are connected to other
-// processes must not be notified.
+// processes must not be notified, except for 5 of 100, because an overloaded
+// node can be mistaken for dead.
 func TestNotifiedAfterKill(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 3, nil, nil)

@@ -482,7 +482,9 @@ func (p *profanity) download() []byte {
 
 // TestDesktop lets Gajim, Dino and profanity chat with each other. The names of
 // buttons are those of Debian 12. Dino needs port 5222, so the relay has that
-// port, and the server has it at another address.
+// port, and the server has it at another address. To run the test:
+//
+//	PUSH_TEST_DESKTOP=1 go test . -run TestDesktop -v -timeout 30m
 func TestDesktop(t *testing.T) {
 	testenv.Slow(t)
 	if os.Getenv("PUSH_TEST_DESKTOP") != "1" {

@@ -14,7 +14,9 @@ import (
 	"github.com/xmpp-push/push/internal/textfile"
 )
 
-// This file reads the settings of -policy-file, at the start and at SIGHUP.
+// This file reads the settings of -policy-file, at the start and at SIGHUP. If
+// a line is deleted, its setting returns to the value from the command line or
+// the environment, or else to its default.
 
 // followSettings reloads the settings at each signal, until ctx is done.
 func followSettings(ctx context.Context, o *options, s *Server, hangups <-chan os.Signal) {
