@@ -99,6 +99,8 @@ func (c *codec) useReferences(a *Account) {
 	c.split = make([]splitDeliveries, len(a.regs))
 	for i, r := range a.regs {
 		s := &c.split[i]
+		s.refs = make([]deliveryRef, 0, min(len(r.deliveries), r.notified.Len()))
+		s.full = make([]delivery, 0, len(r.deliveries)-cap(s.refs))
 		skip := 0
 		for _, d := range r.deliveries {
 			index, found := entries[d.hash]

@@ -140,6 +140,9 @@ func (m *Memory) Newest() iter.Seq[*Stanza] {
 	}
 }
 
+// Grow makes room for n more entries.
+func (m *Memory) Grow(n int) { m.entries = slices.Grow(m.entries, n) }
+
 // Add adds an entry for a stanza that has none. If there would be more than
 // limit entries, Add removes the oldest one and returns it.
 func (m *Memory) Add(hash uint64, flags Flags, now time.Time, limit int) (oldest Stanza) {
@@ -163,11 +166,10 @@ func (m *Memory) hasGoodIndex() bool {
 	return x != nil && 2*len(m.entries) < len(x.table) && 8*x.removed <= len(m.entries)
 }
 
-// rebuild frees the memory of the removed entries. If the list is long, rebuild
+// rebuild deletes the removed entries from the list. If the list is long, it
 // makes an index with room for some more.
 func (m *Memory) rebuild() {
 	m.entries = slices.DeleteFunc(m.entries, func(s Stanza) bool { return s.Hash == 0 })
-	m.entries = Shrunk(m.entries)
 	if len(m.entries) < maxLinear {
 		m.hashIndex = nil
 		return
@@ -235,6 +237,7 @@ func (m *Memory) Prune(now time.Time, maxAge time.Duration) (counted int32) {
 	}
 	if !m.hasGoodIndex() {
 		m.rebuild()
+		m.entries = Shrunk(m.entries)
 	}
 	return counted
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -157,4 +158,34 @@ func TestCallEndWithoutDetailsKeepsStranger(t *testing.T) {
 	var d Decision
 	a.Handle(Offline{Account: juliet, Stanza: spam}, Facts{Now: newYear}, &d)
 	assert.Equal(t, ReasonNotContact, d.Verdicts[0].Reason)
+}
+
+// A long queue costs little more if each of its messages has its own chat.
+func TestQueueWithManyChats(t *testing.T) {
+	testenv.Long(t)
+	testenv.Slow(t)
+	const messages = 40_000
+	muted := ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}}
+	cost := func(chats int) time.Duration {
+		a, s := phoneAccount(newYear)
+		ev := HibernationStart{Session: s}
+		for i := range messages {
+			st := fromRomeo(i)
+			st.From = fmt.Sprintf("c%05d@example.net/a", i%chats)
+			ev.Stanzas = append(ev.Stanzas, st)
+		}
+		began := time.Now()
+		f := Facts{Now: newYear}
+		for _, q := range a.Asks(ev, f) {
+			f.Chats = append(f.Chats, q.Answer(muted, nil))
+		}
+		require.Equal(t, chats, len(f.Chats))
+		f.Chats[chats-1].ChatInfo = ChatInfo{}
+		var d Decision
+		a.Handle(ev, f, &d)
+		require.Equal(t, messages/chats, d.Verdicts[0].Count, "only the last chat is not muted")
+		return time.Since(began)
+	}
+	many := min(cost(messages), cost(messages), cost(messages))
+	assert.Less(t, many, 20*cost(100))
 }

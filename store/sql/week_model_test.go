@@ -23,11 +23,12 @@ type person struct {
 	rand *rand.Rand
 	jid  string
 
-	service  string
-	perDay   float64 // messages
-	rooms    int     // so many of the eight chats are rooms
-	logsOut  bool    // the phone leaves no session behind
-	awayFrom int     // the first of four hours in which the phone is out of reach
+	service   string
+	hasLaptop bool
+	perDay    float64 // messages
+	rooms     int     // so many of the eight chats are rooms
+	logsOut   bool    // the phone leaves no session behind
+	awayFrom  int     // the first of four hours in which the phone is out of reach
 
 	phone, laptop app
 	received      int
@@ -65,14 +66,15 @@ func newPerson(host *pushhost.Host, i int) *person {
 		p.rooms = 7
 		p.logsOut = false
 	}
-	if i%3 == 0 {
-		p.laptop = p.logIn("laptop")
-	}
+	p.hasLaptop = i%3 == 0
 	return p
 }
 
 // live plays the person's days until ctx ends.
 func (p *person) live(ctx context.Context) {
+	if p.hasLaptop {
+		p.laptop = p.logIn("laptop")
+	}
 	began := time.Now()
 	phone := time.NewTimer(time.Millisecond)
 	message := time.NewTimer(time.Minute + p.pause())

@@ -40,7 +40,8 @@ func TestWeek(t *testing.T) {
 		time.Sleep(time.Until(now.Add(-7*day - time.Minute)))
 		aged = playWeek(t, min(*weekAccounts, 300))
 	})
-	for name, keep := range map[string]push.KeepMode{"KeepLate": push.KeepLate, "KeepAll": push.KeepAll} {
+	modes := map[string]push.KeepMode{"KeepLate": push.KeepLate, "KeepAll": push.KeepAll}
+	for name, keep := range modes {
 		t.Run(name, func(t *testing.T) {
 			s := newAgedServer(t, keep, aged)
 			s.start((*agedAccount).restoreSessions)
@@ -80,10 +81,10 @@ func playWeek(t *testing.T, n int) []agedAccount {
 		return nil
 	}
 	host := newAgedHost(t, push.Config{Store: store.Full(), Publisher: push.PublisherFunc(ring)})
-	empty := testenv.Heap()
 	for i := range n {
 		people[personName(i)] = newPerson(host, i)
 	}
+	empty := testenv.Heap()
 	week, end := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	for _, p := range people {
@@ -92,8 +93,9 @@ func playWeek(t *testing.T, n int) []agedAccount {
 	for i := range 7 {
 		time.Sleep(day)
 		synctest.Wait()
+		heap := testenv.Heap() - empty
 		t.Logf("day %d, for each account: %d bytes of heap, and %.1f writes of %d bytes in all",
-			i+1, (testenv.Heap()-empty)/n, float64(writes.Swap(0))/float64(n), int(written.Swap(0))/n)
+			i+1, heap/n, float64(writes.Swap(0))/float64(n), int(written.Swap(0))/n)
 	}
 	end()
 	all.Wait()
@@ -230,15 +232,21 @@ func (s *agedServer) Publish(_ context.Context, n *push.Notification) error {
 func (s *agedServer) start(restore func(*agedAccount, *pushhost.Host)) {
 	s.down.Store(false)
 	began := time.Now()
-	s.host = newAgedHost(s.t, push.Config{Store: s.database.open(s.t, nil), Publisher: s, Keep: s.keep})
+	store := s.database.open(s.t, nil)
+	s.host = newAgedHost(s.t, push.Config{Store: store, Publisher: s, Keep: s.keep})
 	s.host.Offline(callee, xmlf(`<message type="chat" from="romeo@example.net/a" to=%q>`+
 		`<propose xmlns="urn:xmpp:jingle-message:0" id="%d"/></message>`, callee, began.UnixNano()))
 	for _, a := range s.accounts {
 		restore(a, s.host)
 	}
 	s.waitForEvents()
-	s.t.Logf("start: %.1f s; a call rings after %.1f s",
-		time.Since(began).Seconds(), (<-s.called).Sub(began).Seconds())
+	s.t.Logf("start: %.1f s", time.Since(began).Seconds())
+	select {
+	case rang := <-s.called:
+		s.t.Logf("the call rings after %.1f s", rang.Sub(began).Seconds())
+	case <-time.After(time.Minute):
+		s.t.Fatal("the call has not rung")
+	}
 	haveRung := func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
