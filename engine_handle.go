@@ -91,7 +91,7 @@ func (e *Engine) HandleTo(ctx context.Context, ev Event, d *Decision) (err error
 	checked := copyEvent(ev, unedited)
 	defer func() { // also if a quick Observer ends the goroutine
 		if err == nil {
-			err = e.checkStrictly(checked, d, began)
+			err = e.checkStrictly(ctx, checked, d, began)
 		}
 	}()
 	return e.handle(ctx, ev, d)
@@ -305,7 +305,9 @@ func (e *Engine) decide(en *entry, ev Event, f *Facts, d *Decision) {
 	e.dispatchDue(en, now, &d.Effects)
 	e.applyEffects(en, now, &d.Effects)
 	e.logEffects(en.name, &d.Effects)
-	e.logSlip(d)
+	if !removesDevices(ev) { // see logSlipOfRemoval
+		e.logSlip(d)
+	}
 	if e.reportsDecisions {
 		e.reportDecision(f.Number, now, ev, d, e.now().Sub(now))
 	}

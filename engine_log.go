@@ -10,7 +10,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/namemap"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/internal/summary"
 	"github.com/xmpp-push/push/internal/webpush"
@@ -75,6 +78,30 @@ func (h *hostCode) logSlip(d *Decision) {
 		const text = "push: an event seems to be wrong; later ones of this kind are not logged"
 		h.record(d.Account, slog.LevelWarn, text, slog.String("detail", d.Detail))
 	}
+}
+
+// logSlipOfRemoval is like logSlip, for a removal that the Store has answered.
+// It first clears d.Detail if the spelling of the account has done no harm.
+func (e *Engine) logSlipOfRemoval(ctx context.Context, d *Decision) {
+	if d.Detail == "" {
+		return
+	}
+	if len(d.Changes) > 0 || probe.HasBothSpellings(ctx) || e.isHarmlessSpelling(d.Account) {
+		d.Detail = ""
+	}
+	e.logSlip(d)
+}
+
+// isHarmlessSpelling reports whether an account has a spelling that a server
+// may always use, such as Punycode, and is known to have no registration under
+// its prepared spelling.
+func (e *Engine) isHarmlessSpelling(account string) bool {
+	if addr.IsMisspelled(account) {
+		return false
+	}
+	prepared := addr.Spelled(account)
+	cached := e.readCache(&e.shards[namemap.Hash(prepared)%shardCount], prepared)
+	return cached.ok && len(cached.registrations) == 0
 }
 
 // logEffects logs the changes of registrations, and the dropped notifications.

@@ -2,6 +2,7 @@ package push
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -101,8 +102,6 @@ type strictChecker struct {
 	anyReply   bool   // a reply of a push service has reached the Engine
 	unanswered int    // publishes without a reply, while anyReply is not set
 	lastError  string // the Publisher's error for the last of them
-	// anySpelling is set if a removal may spell its account in any way.
-	anySpelling bool
 }
 
 // slowHook identifies the calls of a hook for an account.
@@ -203,12 +202,12 @@ func (s *strictChecker) account(jid string) *strictAccount {
 // checkStrictly checks an event that was handled for mistakes of the host. If
 // Config.Strict is set, it returns the mistakes as an error. The argument began
 // is the time at which Handle was called.
-func (e *Engine) checkStrictly(ev Event, d *Decision, began time.Time) error {
+func (e *Engine) checkStrictly(ctx context.Context, ev Event, d *Decision, began time.Time) error {
 	s := e.strict
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var errs []error
-	wrong := s.check(ev, d)
+	wrong := s.check(ctx, ev, d)
 	if time.Since(began) >= e.cfg.HookTimeout {
 		if names := s.slowHooks(&e.hooks, d.Account, began); names != "" {
 			wrong.report("hook-timeout",
@@ -311,7 +310,7 @@ type eventCheck struct {
 
 // check remembers an event, and returns its mistakes. d is the Decision on the
 // event. s.mu must be held.
-func (s *strictChecker) check(ev Event, d *Decision) misuseTexts {
+func (s *strictChecker) check(ctx context.Context, ev Event, d *Decision) misuseTexts {
 	c := &eventCheck{
 		misuseTexts: make(misuseTexts),
 		checker:     s,
@@ -322,7 +321,7 @@ func (s *strictChecker) check(ev Event, d *Decision) misuseTexts {
 	c.account = s.account(c.jid)
 	c.session = c.account.sessions[c.subject.ID]
 
-	c.checkAccount()
+	c.checkAccount(ctx)
 	c.checkReplies()
 	c.checkFields()
 	stanzas := stanzasOf(ev)
@@ -340,10 +339,10 @@ func (s *strictChecker) check(ev Event, d *Decision) misuseTexts {
 }
 
 // checkAccount checks how the host has written the event's account.
-func (c *eventCheck) checkAccount() {
+func (c *eventCheck) checkAccount(ctx context.Context) {
 	name := c.subject.Account
 	c.checkJID("its account", name)
-	if c.checker.anySpelling && removesDevices(c.ev) {
+	if probe.HasBothSpellings(ctx) {
 		return
 	}
 	if c.account.name == "" {
@@ -616,22 +615,7 @@ func (c *eventCheck) checkIDIsUnique(st *Stanza) {
 	texts[st.ID] = sum
 }
 
-// allowAnySpelling implements probe.AllowAnySpelling.
-func (e *Engine) allowAnySpelling() {
-	if e == nil || e.strict == nil {
-		return
-	}
-	e.strict.mu.Lock()
-	defer e.strict.mu.Unlock()
-	e.strict.anySpelling = true
-}
-
 func init() {
-	probe.AllowAnySpelling = func(engine any) {
-		if e, ok := engine.(interface{ allowAnySpelling() }); ok {
-			e.allowAnySpelling()
-		}
-	}
 	probe.NoteSlip = func(dispatcher, event any, account string) string {
 		d := Decision{Account: account, Reason: ReasonNoRegistration}
 		d.Detail = slipOf(event.(Event), &d)

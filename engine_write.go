@@ -43,6 +43,9 @@ func (e *Engine) changeRegistrations(ctx context.Context, en *entry, ev Event,
 		}
 		return fmt.Errorf("%w: %w; the change may still be made", ErrStore, err)
 	}
+	if !isEnable {
+		e.logSlipOfRemoval(ctx, d)
+	}
 	e.waitForReports(context.WithoutCancel(ctx), d.Account)
 	if isEnable && p.err == nil {
 		e.checkContact(enable)

@@ -91,3 +91,34 @@ func TestRemovalIsRepeatedForEachSpelling(t *testing.T) {
 		})
 	}
 }
+
+func TestRemovalGetsNoWarning(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.phone("phone").Close()
+		w.Raise(push.AccountRemoved{Account: "Juliet@example.com"})
+		require.Empty(w, w.log.String())
+	})
+}
+
+func TestRemovalThroughWrapperIsNoMisuse(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		w.startWrapped(func(e *push.Engine) pushhost.Engine {
+			w.engine = e
+			return asNode(e)
+		})
+		session := push.SessionID{Account: "Juliet@example.com"}
+		w.Raise(push.PushEnable{Session: session, Key: removedKey})
+		w.Raise(push.PushDisable{Session: session, Key: removedKey})
+		require.NoError(w, w.Wait(w.Context(), juliet))
+		require.Empty(w, w.engine.Misuses())
+	})
+}
+
+func TestMisspelledRemovalPastHostIsMisuse(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		_, err := w.engine.Handle(w.Context(), push.AccountRemoved{Account: juliet + "/phone"})
+		require.ErrorIs(w, err, push.ErrMisuse)
+		require.Error(w, w.Close(w.Context()))
+		w.start()
+	})
+}

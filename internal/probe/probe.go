@@ -8,6 +8,7 @@
 package probe
 
 import (
+	"context"
 	"time"
 
 	"github.com/xmpp-push/push/internal/sendqueue"
@@ -47,11 +48,17 @@ var Lane func(account any, service, node string, now time.Time) sendqueue.Lane
 // it once. The dispatcher can be nil. Package push sets this variable.
 var NoteSlip func(dispatcher, event any, account string) string
 
-// AllowAnySpelling lets Config.Strict accept any spelling of the account in a
-// removal, because package pushhost makes it for the prepared spelling too. It
-// does nothing unless engine is or embeds a *push.Engine. Package push sets
-// this variable.
-var AllowAnySpelling func(engine any)
+type spellingKey struct{}
+
+// WithBothSpellings returns the context of a removal that package pushhost
+// makes for both the given and the prepared spelling of its account. The Engine
+// then finds no fault with either spelling.
+func WithBothSpellings(ctx context.Context) context.Context {
+	return context.WithValue(ctx, spellingKey{}, true)
+}
+
+// HasBothSpellings reports whether ctx comes from WithBothSpellings.
+func HasBothSpellings(ctx context.Context) bool { return ctx.Value(spellingKey{}) != nil }
 
 // SetPolicy gives a *push.Account another *push.Policy, as Engine.SetPolicy
 // does. Package push sets this variable.

@@ -124,10 +124,12 @@ func TestSlips(t *testing.T) {
 }
 
 func TestSlipOfRemoval(t *testing.T) {
+	enable := PushEnable{Session: SessionID{Account: "juliet@bücher.example"}, Key: phone}
 	for account, detail := range map[string]string{
 		"Juliet@example.com":           "not a bare JID",
 		juliet + "/phone":              "not a bare JID",
 		"juliet@xn--bcher-kva.example": "not a bare JID",
+		"nurse@xn--bcher-kva.example":  "", // no spelling has a device
 		juliet:                         "",
 		nurse:                          "",
 	} {
@@ -137,7 +139,7 @@ func TestSlipOfRemoval(t *testing.T) {
 			AffiliationNone{Account: account, Key: phone},
 		} {
 			t.Run(ev.Name()+" "+account, func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { checkSlip(t, []Event{ev}, "", detail) })
+				synctest.Test(t, func(t *testing.T) { checkSlip(t, []Event{enable, ev}, "", detail) })
 			})
 		}
 	}
