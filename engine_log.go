@@ -200,7 +200,7 @@ func (h *hostCode) warnOfSettings(cfg *Config) {
 	}
 }
 
-// errNoStore is logged if Config.Store is nil. See docs/clients.md for the
+// errNoStore is logged if Config.Store is nil. See docs/hosts.md for the
 // apps.
 var errNoStore = errors.New("push: Config.Store is nil; phones whose apps enable push only once, " +
 	"such as Siskin and Snikket, stay silent after a restart")
