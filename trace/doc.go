@@ -147,6 +147,10 @@
 // config line at the end of a file can contain the number of lines before it
 // ("after":n). A Reader uses them to detect missing lines ([Reader.Missing]).
 //
+// If the config line has "prunes":true, the replay forgets expired stanzas as
+// soon as all queues are empty, as an Engine does. Otherwise it can remember
+// them for twice as long, like the versions that did not write this field.
+//
 // # Files
 //
 // Files can be compressed with gzip, and can end in the middle of a line.

@@ -38,6 +38,7 @@ type jsonLine[S any] struct {
 	Sessions   []sessionState  `json:"sessions,omitempty"`
 	ErrorType  string          `json:"error_type,omitempty"`
 	Condition  string          `json:"condition,omitempty"`
+	Prunes     bool            `json:"prunes,omitempty"`
 	Missing    bool            `json:"missing,omitempty"`
 	Failure    string          `json:"failure,omitempty"`
 	Accepted   []int           `json:"accepted,omitempty"`

@@ -98,6 +98,10 @@ type Config struct {
 	// After is set if the config line ends a file. It is the number of lines
 	// since the previous config line. If zero, the number is unknown.
 	After int64 `json:"after"`
+
+	// prunes is set if the recorded version forgets expired stanzas as soon as
+	// all queues are empty.
+	prunes bool
 }
 
 // Reply is a publish-result or publish-error line. It contains the push
@@ -342,6 +346,7 @@ func (r *Reader) parse(data []byte) (*Record, error) {
 	rec := &Record{Line: r.line, Type: l.Type}
 	if l.Type == "config" {
 		rec.Config = cmp.Or(l.Config, new(Config))
+		rec.Config.prunes = l.Prunes
 		if l.At != nil && r.recorded && rec.Config.Started == r.started { // the policy changes
 			if err := r.readTime(rec, l); err != nil {
 				return nil, err
@@ -982,7 +987,7 @@ var (
 		errors refusals failing succeeded disabled match lines after`)
 	// booleanFields contains the fields of a line whose values are booleans.
 	booleanFields = strings.Fields(`held archived notify missing important away
-		superseded hibernated extended not_queued`)
+		superseded hibernated extended not_queued prunes`)
 	// policyTexts contains the fields of a policy whose values are text. All
 	// other fields of a policy are integers or booleans.
 	policyTexts = strings.Fields("stand_in contact")

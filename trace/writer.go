@@ -101,8 +101,12 @@ func (w *Writer) config(started time.Time, host string, p push.Policy, lines, af
 		Started int64  `json:"started"`
 		Lines   int64  `json:"lines,omitempty"`
 		After   int64  `json:"after,omitempty"`
+		Prunes  bool   `json:"prunes"`
 		Policy  Policy `json:"policy"`
-	}{"config", host, "recorded", max(started.UnixMilli(), 1), lines, after, Policy(p)})
+	}{
+		Type: "config", Host: host, Replies: "recorded", Started: max(started.UnixMilli(), 1),
+		Lines: lines, After: after, Prunes: true, Policy: Policy(p),
+	})
 }
 
 // Event returns the line of an event with its number and decision. d may be
