@@ -174,6 +174,11 @@ func (w *world) Save(snapshot []byte, batch, record uint64) {
 	rev := w.revision
 	uncertain := w.uncertain
 	w.request(func(ctx context.Context, timeout time.Duration) {
+		// All partitions save at about the same time. If their snapshots are
+		// large, a request waits for seconds behind the others.
+		if len(snapshot) > chunkBytes {
+			timeout = timing.AnswerLongest
+		}
 		var err error
 		if uncertain { // the previous write may have succeeded
 			_, rev, err = n.reserveSnapshot(ctx, timeout, l.p, epoch)
