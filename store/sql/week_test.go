@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
@@ -80,7 +81,7 @@ func playWeek(t *testing.T, n int) []agedAccount {
 		people[n.Account].ring()
 		return nil
 	}
-	host := newAgedHost(t, push.Config{Store: store.Full(), Publisher: push.PublisherFunc(ring)})
+	host, _ := newAgedHost(t, push.Config{Store: store.Full(), Publisher: push.PublisherFunc(ring)})
 	for i := range n {
 		people[personName(i)] = newPerson(host, i)
 	}
@@ -125,12 +126,12 @@ func playWeek(t *testing.T, n int) []agedAccount {
 	return aged
 }
 
-func newAgedHost(t *testing.T, cfg push.Config) *pushhost.Host {
+func newAgedHost(t *testing.T, cfg push.Config) (*pushhost.Host, *push.Engine) {
 	cfg.Host = "example.com"
-	host, _, err := pushhost.New(cfg, push.New)
+	host, engine, err := pushhost.New(cfg, push.New)
 	require.NoError(t, err)
 	host.Resending = pushhost.ResendWithoutToClient
-	return host
+	return host, engine
 }
 
 // renamed returns a copy of a with another JID of the same length.
@@ -228,12 +229,13 @@ func (s *agedServer) Publish(_ context.Context, n *push.Notification) error {
 }
 
 // start starts the server, and calls restore for each account. It returns when
-// the phones that are owed a ring have rung.
+// the phones that are owed a ring have rung, and the writes have ended.
 func (s *agedServer) start(restore func(*agedAccount, *pushhost.Host)) {
 	s.down.Store(false)
 	began := time.Now()
 	store := s.database.open(s.t, nil)
-	s.host = newAgedHost(s.t, push.Config{Store: store, Publisher: s, Keep: s.keep})
+	host, engine := newAgedHost(s.t, push.Config{Store: store, Publisher: s, Keep: s.keep})
+	s.host = host
 	s.host.Offline(callee, xmlf(`<message type="chat" from="romeo@example.net/a" to=%q>`+
 		`<propose xmlns="urn:xmpp:jingle-message:0" id="%d"/></message>`, callee, began.UnixNano()))
 	for _, a := range s.accounts {
@@ -253,6 +255,8 @@ func (s *agedServer) start(restore func(*agedAccount, *pushhost.Host)) {
 		return len(s.owed) == 0
 	}
 	require.Eventually(s.t, haveRung, 2*time.Minute, 10*time.Millisecond, "rings were lost")
+	isIdle := func() bool { return probe.Sizes(engine)["operations"] == 0 }
+	require.Eventually(s.t, isIdle, 2*time.Minute, 100*time.Millisecond)
 }
 
 func (s *agedServer) waitForEvents() {
