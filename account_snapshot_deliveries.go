@@ -135,7 +135,8 @@ func (c *codec) fullDeliveries(a *Account, i int) *[]delivery {
 
 // codeDeliveryRefs codes the other deliveries. Without this section, a device
 // still remembers that it was notified of their messages. But if the user reads
-// up to a later message that has notified nobody, they stay unread.
+// up to a later message that has notified nobody, they stay unread, and can
+// alert again.
 func codeDeliveryRefs(c *codec, a *Account) {
 	for i, r := range a.regs {
 		var refs []deliveryRef
