@@ -522,7 +522,8 @@ func (o *Owner) drain(now time.Time) {
 			slow++
 		}
 	}
-	if slow > 0 && now.Before(o.releaseBy) {
+	savesSlowly := o.saving && now.Sub(o.savedAt) >= timing.Reply
+	if (slow > 0 || savesSlowly) && now.Before(o.releaseBy) {
 		if o.phase == PhaseDraining {
 			o.startPublishing()
 		}
