@@ -531,3 +531,16 @@ func TestShortenAgain(t *testing.T) {
 	o.Shorten(at(time.Minute))
 	require.Equal(t, []string{"save"}, w.next())
 }
+
+// An Owner that gives up its partition publishes while a snapshot is slow.
+func TestDrainWithSlowSnapshot(t *testing.T) {
+	o, w := owning(t)
+	o.Message(at(0), event(t, 2))
+	require.Equal(t, []string{"save"}, w.next())
+	o.Want(at(0), false)
+	o.Tick(at(7 * time.Second))
+	assert.Equal(t, PhaseOwning, o.Phase())
+	o.Saved(at(8*time.Second), nil)
+	o.Tick(at(8 * time.Second))
+	assert.Equal(t, PhaseReleasing, o.Phase())
+}
