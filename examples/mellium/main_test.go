@@ -176,6 +176,7 @@ func TestHangingPhoneRings(t *testing.T) {
 		phone := logInPhone(t, s)
 		romeoWrites(t, s, `<body>Hi</body>`)
 		time.Sleep(time.Hour)
+		synctest.Wait() // a ping is due now, and its answer would confirm the next message
 		assert.Empty(t, publisher.Published(), "while the phone answers")
 		phone.Abandon()
 		romeoWrites(t, s, `<body>Hi</body>`)
