@@ -28,7 +28,8 @@ import (
 // storage contains the data of the accounts, by their bare JIDs.
 type storage struct {
 	archived, offline map[string][]pushhost.Tokens
-	blocked           map[string]string // an account blocks only one contact
+	blocked           map[string]string          // an account blocks only one contact
+	requests          map[string]pushhost.Tokens // an account has only one pending request
 }
 
 func newStorage() storage {
@@ -36,6 +37,7 @@ func newStorage() storage {
 		archived: make(map[string][]pushhost.Tokens),
 		offline:  make(map[string][]pushhost.Tokens),
 		blocked:  make(map[string]string),
+		requests: make(map[string]pushhost.Tokens),
 	}
 }
 
@@ -101,6 +103,9 @@ func (s *server) handleIQ(c *client, e pushhost.Tokens) (done bool, err error) {
 	item, blocks := findStart(e, "item")
 	payload := ""
 	switch {
+	case s.byHand && s.answerByHand(c, e):
+		return true, nil
+	case hasElement(e, "pubsub"):
 	case blocks && s.habit == "ends streams":
 		return true, errRefused
 	case blocks && s.habit == "only pretends to block":
@@ -112,6 +117,9 @@ func (s *server) handleIQ(c *client, e pushhost.Tokens) (done bool, err error) {
 		return true, nil
 	case blocks:
 		s.blocked[c.account()] = attr(item, "jid")
+		if s.habit == "confirms a block" {
+			s.confirmBlock(c)
+		}
 	case query.Name.Space == "urn:xmpp:mam:2":
 		s.sendArchive(c)
 		payload = `<fin xmlns="urn:xmpp:mam:2"/>`
@@ -124,6 +132,13 @@ func (s *server) handleIQ(c *client, e pushhost.Tokens) (done bool, err error) {
 	return true, nil
 }
 
+// confirmBlock sends the user a message, which takes a second.
+func (s *server) confirmBlock(c *client) {
+	const format = `<message type="chat" from="example.com" to=%q><body>Done</body></message>`
+	message := tokens(fmt.Sprintf(format, c.account()))
+	time.AfterFunc(time.Second, func() { s.route(message) })
+}
+
 func (s *server) handlePresence(c *client, e pushhost.Tokens) error {
 	start := e[0].(xml.StartElement)
 	to := attr(start, "to")
@@ -134,13 +149,33 @@ func (s *server) handlePresence(c *client, e pushhost.Tokens) error {
 	case to == "":
 		s.sendOffline(c)
 	case typ == "subscribe":
-		s.push.Offline(to, e)
+		s.storeRequest(to, e)
 	case typ == "unsubscribed" && s.habit == "ends streams":
 		return errRefused
 	case typ == "unsubscribed" && s.habit == "raises answers":
 		s.push.Raise(push.ChatChanged{Account: c.account(), Chat: to, Answered: true})
 	}
 	return nil
+}
+
+// storeRequest stores a subscription request, which each login then gets.
+func (s *server) storeRequest(account string, e pushhost.Tokens) {
+	if s.requests[account] != nil && s.mistake != "Offline for a pending request" {
+		return
+	}
+	s.requests[account] = e
+	if s.mistake != "no Offline for a request" {
+		s.reportOffline(account, e)
+	}
+}
+
+// storeOffline stores a message. It reports that, unless the server makes the
+// given mistake.
+func (s *server) storeOffline(account string, e pushhost.Tokens, mistake string) {
+	s.offline[account] = append(s.offline[account], e)
+	if s.mistake != mistake {
+		s.reportOffline(account, e)
+	}
 }
 
 // addToArchive archives a message unless its sender forbids that. It returns
@@ -170,6 +205,9 @@ func (s *server) sendOffline(c *client) {
 		s.send(c, e)
 	}
 	delete(s.offline, c.account())
+	if request := s.requests[c.account()]; request != nil {
+		s.send(c, request)
+	}
 }
 
 // storeQueue stores the messages that were only for a session that has ended.
@@ -178,12 +216,8 @@ func (s *server) storeQueue(c *client) {
 		return
 	}
 	for _, e := range c.unacked {
-		if !hasElement(e, "no-copy") {
-			continue
-		}
-		s.offline[c.account()] = append(s.offline[c.account()], e)
-		if s.mistake != "no Offline for the queue" {
-			s.push.Offline(c.account(), e)
+		if hasElement(e, "no-copy") {
+			s.storeOffline(c.account(), e, "no Offline for the queue")
 		}
 	}
 }
@@ -245,6 +279,7 @@ func TestIntegrationChecks(t *testing.T) {
 		{habit: "none"},
 		{habit: "ends streams"},
 		{habit: "only pretends to block"},
+		{habit: "confirms a block"},
 		{habit: "archives all"},
 		{habit: "sends a history"},
 		{habit: "counts in batches"},

@@ -48,14 +48,17 @@ type build struct {
 	onlyTexts  bool
 	ownDevices bool   // see the type of that name
 	stores     bool   // see server_storage_test.go
+	byHand     bool   // see server_events_test.go; it needs stores
 	habit      string // something unusual that a correct server may do
 	mistake    string
 }
 
-// server is a server without TLS that chooses the resources itself.
+// server is a server without TLS that chooses the resources itself, unless it
+// raises its events by hand.
 type server struct {
 	build
 	push   *pushhost.Host
+	engine *push.Engine // nil unless byHand is set
 	remote func(stanza []byte) [][]byte
 	isWary atomic.Bool // set by some habits when a client does something unusual
 
@@ -73,6 +76,11 @@ type client struct {
 	unacked         []pushhost.Tokens
 	expiry          *time.Timer
 	hidden          *pushhost.Session // Session.Push, while a presence is kept from it
+
+	// The fields below are for events by hand.
+	id       push.SessionID
+	ackTimer *time.Timer
+	overdue  bool
 }
 
 // send sends an element. The server's lock must be held.
@@ -90,6 +98,7 @@ func (s *server) send(c *client, e pushhost.Tokens) {
 	}
 	if c.managed && stanza.Is(name, "") {
 		c.unacked = append(c.unacked, e)
+		s.queued(c, e)
 		if name.Local == "message" && s.mistake != "no <r/>" {
 			c.Send(tokens(`<r xmlns="` + nsSM + `"/>`).TokenReader())
 		}
@@ -98,9 +107,12 @@ func (s *server) send(c *client, e pushhost.Tokens) {
 
 func isID(a xml.Attr) bool { return a.Name.Local == "id" }
 
-func (c *client) acknowledge(start xml.StartElement) {
+func (s *server) acknowledge(c *client, start xml.StartElement) {
 	h, _ := strconv.Atoi(attr(start, "h"))
-	c.unacked, c.acked = c.unacked[h-c.acked:], h
+	received := c.unacked[:h-c.acked]
+	c.unacked = c.unacked[len(received):]
+	c.acked = h
+	s.acknowledged(c, received)
 }
 
 // end ends a session. The server's lock must be held.
@@ -108,6 +120,8 @@ func (s *server) end(c *client, mistake string) {
 	s.clients = slices.DeleteFunc(s.clients, func(o *client) bool { return o == c })
 	if s.mistake != mistake && s.mistake != "no Close" {
 		c.Push.Close()
+		s.reportUnacked(c)
+		s.raise(push.SessionClose{Session: c.id})
 	}
 	if s.stores {
 		s.storeQueue(c)
@@ -122,7 +136,10 @@ func (s *server) negotiate(conn net.Conn) (_ *xmpp.Session, addr jid.JID, resume
 		addr, _ = jid.New(string(name), pushtest.Host, "")
 		return true
 	}, sasl.Plain), xmpp.BindCustom(func(_ jid.JID, resource string) (jid.JID, error) {
-		addr, _ = addr.WithResource(resource + "." + rand.Text())
+		if !s.byHand {
+			resource += "." + rand.Text()
+		}
+		addr, _ = addr.WithResource(resource)
 		return addr, nil
 	})}
 	if s.sm {
@@ -170,7 +187,7 @@ func (s *server) serve(conn net.Conn) {
 					tokens(`<enabled xmlns="`+nsSM+`" resume="true" id="`+c.JID.String()+`"/>`))
 				c.managed, c.received = true, 0
 			case xml.Name{Space: nsSM, Local: "a"}:
-				c.acknowledge(start)
+				s.acknowledge(c, start)
 			default:
 				s.receive(c, e)
 			}
@@ -185,6 +202,7 @@ func (s *server) serve(conn net.Conn) {
 	if id := attr(resume, "previd"); id == "" {
 		session.Push = s.open(addr)
 		c.Session, s.clients = session, append(s.clients, c)
+		s.bound(c)
 	} else {
 		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool {
 			return c.JID.String() == id
@@ -195,7 +213,8 @@ func (s *server) serve(conn net.Conn) {
 		}
 		c.expiry.Stop()
 		c.asleep = false
-		c.acknowledge(resume)
+		s.raise(push.HibernationEnd{Session: c.id})
+		s.acknowledge(c, resume)
 		c.Push.Resumed(uint32(c.acked))
 		session.JID, session.Push, c.Session = c.JID, c.Push, session
 		again := c.unacked
@@ -231,11 +250,15 @@ func (s *server) serve(conn net.Conn) {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !slices.Contains(s.clients, c) { // the server has ended the session
+		return
+	}
 	if err == nil || !c.managed {
 		s.end(c, "no Close at logout")
 		return
 	}
 	c.Push.Disconnected()
+	s.raise(push.HibernationStart{Session: c.id, Stanzas: s.stanzasOf(c.unacked)})
 	c.asleep = true
 	c.expiry = time.AfterFunc(resumeTime, func() {
 		s.mu.Lock()
@@ -314,7 +337,7 @@ func (s *server) route(e pushhost.Tokens) {
 	if isMessage && st.From.Domainpart() == pushtest.Host &&
 		s.mistake != "no Message for the sender" &&
 		(st.To.Domainpart() == pushtest.Host || s.mistake != "no Message for other servers") {
-		s.push.Message(st.From.String(), id, e)
+		s.reportMessage(st.From, id, e)
 	}
 	if st.To.Domainpart() != pushtest.Host {
 		var text bytes.Buffer
@@ -342,7 +365,7 @@ func (s *server) deliver(st stanza.Presence, id string, e pushhost.Tokens) {
 	if st.XMLName.Local == "message" {
 		e = mellium.AddStanzaID(e, st.To, id)
 		if hasElement(e, "body") || s.mistake != "no Message for calls" {
-			s.push.Message(st.To.String(), id, e)
+			s.reportMessage(st.To, id, e)
 		}
 	}
 	if isBlocked {
@@ -351,6 +374,9 @@ func (s *server) deliver(st stanza.Presence, id string, e pushhost.Tokens) {
 	delivered := false
 	for _, c := range s.clients {
 		if !c.JID.Equal(st.To) && !c.JID.Bare().Equal(st.To) {
+			if s.byHand && c.JID.Bare().Equal(st.To.Bare()) {
+				s.sendCarbon(c, e)
+			}
 			continue
 		}
 		if s.bypassesQueue(c, e) {
@@ -360,8 +386,8 @@ func (s *server) deliver(st stanza.Presence, id string, e pushhost.Tokens) {
 		}
 		delivered = true
 	}
-	if !delivered && !s.archive && s.mistake != "no Offline" {
-		s.push.Offline(st.To.String(), e)
+	if !delivered && (!s.archive || hasElement(e, "no-permanent-store")) {
+		s.storeOffline(st.To.Bare().String(), e, "no Offline")
 	}
 }
 
@@ -377,10 +403,7 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 	if b.habit == "vetoes after a forgery" {
 		config.Veto = s
 	}
-	var err error
-	s.push, _, err = pushhost.New(config, push.New)
-	require.NoError(t, err)
-	s.push.Resending = pushhost.ResendWithToClient
+	stop := s.startPush(t, config)
 	t.Cleanup(func() {
 		s.mu.Lock()
 		if b.stores && len(s.clients) > 0 {
@@ -388,7 +411,7 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		}
 		s.mu.Unlock()
 		time.Sleep(2 * resumeTime)
-		if err := s.push.Close(context.Background()); b.mistake == "" {
+		if err := stop(context.Background()); b.mistake == "" {
 			require.NoError(t, err)
 		}
 	})
@@ -405,6 +428,20 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		return ownDevices{pushtest.Clients(t, cfg)}
 	}
 	return pushtest.Clients(t, cfg)
+}
+
+// startPush starts the server's Host or Engine, and returns its method Close.
+func (s *server) startPush(t testing.TB, config push.Config) func(context.Context) error {
+	var err error
+	if s.byHand {
+		s.engine, err = push.New(config)
+		require.NoError(t, err)
+		return s.engine.Close
+	}
+	s.push, _, err = pushhost.New(config, push.New)
+	require.NoError(t, err)
+	s.push.Resending = pushhost.ResendWithToClient
+	return s.push.Close
 }
 
 // ownDevices hides from Integration that its devices are those of Clients.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/probe"
 )
 
@@ -16,26 +15,29 @@ import (
 // many ways, and may even end a stream. So a check expects no exact list of
 // publishes, and fails only if it has seen harm to a user.
 
-var checks = []struct {
+type namedCheck struct {
 	name string
 	play func(c *check)
-}{
-	{"the domain announces push", checkDomain},
-	{"an app enables push only once", checkResource},
-	{"an app resumes after it has enabled push", checkCount},
-	{"the user answers a subscription request", checkAnswer},
-	{"a phone rings, and fetches the message", checkArchive},
-	{"a message for one client goes to offline storage", checkQueue},
-	{"a blocked sender writes", checkBlocked},
+}
+
+var checks = []namedCheck{
+	{name: "the domain announces push", play: checkDomain},
+	{name: "an app enables push only once", play: checkResource},
+	{name: "an app resumes after it has enabled push", play: checkCount},
+	{name: "the user answers a subscription request", play: checkAnswer},
+	{name: "a phone rings, and fetches the message", play: checkArchive},
+	{name: "a message for one client goes to offline storage", play: checkQueue},
+	{name: "a blocked sender writes", play: checkBlocked},
 	// This check is the last, because a server may refuse all later logins.
-	{"a stranger poses as the push service", checkFrom},
+	{name: "a stranger poses as the push service", play: checkFrom},
 }
 
 // check is the state of one check.
 type check struct {
 	*story
-	phone   *client   // Juliet's first device, which has enabled push
-	devices []*client // the devices that have not logged out
+	phone   *client         // Juliet's first device, which has enabled push
+	devices []*client       // the devices that have not logged out
+	alerted map[string]bool // the nodes whose alerts isAlerted has yet to report
 }
 
 // playChecks plays all checks.
@@ -47,9 +49,13 @@ func (s *story) playChecks() {
 		s.Log("the devices are not those of Clients, skipped: the remaining checks")
 		return
 	}
-	for _, next := range checks {
+	all := checks
+	if !s.usesPushhost() {
+		all = slices.Concat(eventChecks, checks)
+	}
+	for _, next := range all {
 		s.begin(next.name)
-		c := &check{story: s}
+		c := &check{story: s, alerted: make(map[string]bool)}
 		s.client.attempt(func() {
 			c.phone = c.logIn("juliet", "phone")
 			c.enable(c.phone, "juliet", "phone")
@@ -91,40 +97,63 @@ func (c *check) logOut(d *client) {
 	d.Close()
 }
 
-// hasSpareSession reports whether package pushhost knows a session of an
-// account that belongs to none of c.devices.
+// hasSpareSession reports whether the server keeps a session of an account that
+// belongs to none of c.devices.
 func (c *check) hasSpareSession(account string) bool {
-	spare := 0
+	if !c.usesPushhost() {
+		// A session that is not hibernated may only lack its SessionClose.
+		isHibernated := func(s push.SessionStatus) bool { return s.Hibernated }
+		sessions := c.statusOf(account).Sessions
+		return len(sessions) > c.countDevices(account) &&
+			slices.ContainsFunc(sessions, isHibernated)
+	}
+	open := 0
 	for _, h := range c.started.Hosts {
 		n := h.Calls(account + "@" + Host)
-		spare += n.Open - n.Close
+		open += n.Open - n.Close
 	}
+	return open > c.countDevices(account)
+}
+
+// countDevices returns how many of c.devices belong to an account.
+func (c *check) countDevices(account string) int {
+	n := 0
 	for _, d := range c.devices {
 		if d.account == account {
-			spare--
+			n++
 		}
 	}
-	return spare > 0
+	return n
 }
 
 // rings reports whether Juliet's phone has been alerted since the last call, or
 // is alerted within the limit.
 func (c *check) rings(limit time.Duration) bool {
-	isAlert := func(iq *element.Element) bool { return pingOf(iq) == c.alert("phone").ping }
+	return c.isAlerted(c.node("juliet", "phone"), limit)
+}
+
+// isAlerted is like rings, for the device with any node.
+func (c *check) isAlerted(node string, limit time.Duration) bool {
+	defer delete(c.alerted, node)
 	end := time.Now().Add(limit)
-	for left := limit; left > 0; left = time.Until(end) {
+	for left := limit; left > 0 && !c.alerted[node]; left = time.Until(end) {
 		c.awaitPushes(1, left)
-		if slices.ContainsFunc(c.takePushes(), isAlert) {
-			return true
+		for _, iq := range c.takePushes() {
+			if p := pingOf(iq); p.isAlert {
+				c.alerted[p.node] = true
+			}
 		}
 	}
-	return false
+	return c.alerted[node]
 }
 
 // write lets a device send a chat message to Juliet.
-func (c *check) write(d *client, payload string) {
+func (c *check) write(d *client, payload string) { c.writeTo(d, c.phone.bareJID(), payload) }
+
+// writeTo is like write, for any recipient.
+func (c *check) writeTo(d *client, to, payload string) {
 	const message = `<message type="chat" to="%s" id="%s">%s</message>`
-	d.Send(fmt.Appendf(nil, message, c.phone.bareJID(), c.id(), payload))
+	d.Send(fmt.Appendf(nil, message, escape(to), c.id(), payload))
 }
 
 // fail reports harm to a user, and its cure.
@@ -154,14 +183,16 @@ func checkDomain(c *check) {
 func checkResource(c *check) {
 	c.logOut(c.phone)
 	again := c.logIn("juliet", "phone")
+	cause := "each login gets a new resource, so an app that enables push only once "
+	cure := "; bind the resource that the client asks for, " +
+		"or set pushhost.Client.ID or SessionOpen.Client"
 	if again.JID() == c.phone.JID() {
-		return
+		if c.usesPushhost() {
+			return
+		}
+		cause = "an app that enables push only once "
+		cure = "; set SessionOpen.JID"
 	}
-	const (
-		cause = "each login gets a new resource, so an app that enables push only once "
-		cure  = "; bind the resource that the client asks for, " +
-			"or set pushhost.Client.ID or SessionOpen.Client"
-	)
 	c.romeoWrites()
 	if c.rings(quietTime) {
 		c.hint(cause + "rings while it is open" + cure)
@@ -246,8 +277,11 @@ func checkAnswer(c *check) {
 // retryTime is how long checkAnswer waits for the next try of a publish.
 const retryTime = 10 * time.Second
 
-// checkArchive sends the laptop a message that many archives omit (XEP-0334).
-// If the phone rings, it must get the message at its login or from the archive.
+// noArchiveHint makes many archives omit a message (XEP-0334).
+const noArchiveHint = `<no-permanent-store xmlns="urn:xmpp:hints"/>`
+
+// checkArchive sends the laptop a message with noArchiveHint. If the phone
+// rings, it must get the message at its login or from the archive.
 func checkArchive(c *check) {
 	if !c.hasArchive {
 		return
@@ -257,7 +291,7 @@ func checkArchive(c *check) {
 	// A slow server may still give the first message to the phone's session,
 	// whose end then rings the phone.
 	for range 2 {
-		c.server.Route(c.message("juliet", body+`<no-permanent-store xmlns="urn:xmpp:hints"/>`))
+		c.server.Route(c.message("juliet", body+noArchiveHint))
 		if !c.rings(quietTime) {
 			return
 		}
@@ -276,7 +310,16 @@ func checkArchive(c *check) {
 // checkQueue ends the laptop's session with a message that was only for the
 // laptop. The server may drop that message, bounce it, or pass it on.
 func checkQueue(c *check) {
-	if !c.canResume || !c.usesPushhost() {
+	if !c.canResume {
+		return
+	}
+	// Without the calls of package pushhost, the test cannot tell offline
+	// storage from an archive that sends each message to the next login.
+	if !c.usesPushhost() {
+		if c.storesSilently(quietTime) {
+			c.hint("a message for another client's ended session does not ring; " +
+				"raise Offline for each message that is stored from the queue of such a session")
+		}
 		return
 	}
 	c.phone.Cut()
@@ -299,6 +342,14 @@ func (c *check) storesSilently(limit time.Duration) bool {
 	// The server may route the message again, and Config.Strict refuses a
 	// second call of Message that follows at once.
 	time.Sleep(quietTime)
+	// By hand, the phone is cut only now. Otherwise an Engine that lacks
+	// SessionOpen.JID or Stanza.NoCopy would report a missing StanzaQueued.
+	if !c.usesPushhost() {
+		if c.phone.receivesFromRomeo(settleTime) {
+			return false
+		}
+		c.phone.Cut()
+	}
 	c.logOut(laptop)
 	if c.rings(limit) {
 		return false
@@ -325,12 +376,19 @@ func checkBlocked(c *check) {
 	}
 	c.logOut(c.phone)
 	laptop := c.logIn("juliet", "laptop")
-	c.write(romeo, body)
-	c.write(romeo, propose) // without an archive, only a call rings
-	if c.rings(quietTime) && !laptop.receivesFromRomeo(maxWait) {
-		c.fail("the phone rings for a message that is not delivered; " +
-			"check the blocklist before you call Host.Message or raise an event")
+	const call = `<propose xmlns="urn:xmpp:jingle-message:0" id="%s"/>` + storeHint
+	// The first ring may be for a message in which the server confirms the
+	// block. So Romeo tries again when the phone has been left alone.
+	for range 2 {
+		c.write(romeo, body)
+		c.write(romeo, fmt.Sprintf(call, c.id())) // without an archive, only a call rings
+		if !c.rings(quietTime) || laptop.receivesFromRomeo(maxWait) {
+			return
+		}
+		c.takePushes()
 	}
+	c.fail("the phone rings for a message that is not delivered; " +
+		"check the blocklist before you call Host.Message or raise an event")
 }
 
 // checkFrom lets a client send the notice with which a push service removes a
