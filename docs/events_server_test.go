@@ -21,6 +21,7 @@ type session struct {
 	jid        string        // the full JID
 	acked      uint32        // the h of the client's last acknowledgement
 	unacked    []push.Stanza // the stanzas since then, oldest first
+	waitStart  time.Time     // when the time for an acknowledgement began
 	overdue    bool          // set while an <r/> has no answer in time
 	hibernated bool
 	inRoom     bool
@@ -69,13 +70,16 @@ func (s *server) bound(ctx context.Context, c *session) {
 
 func (s *server) ended(ctx context.Context, c *session) {
 	if !c.hibernated && len(c.unacked) > 0 {
-		s.raise(ctx, push.AckDelayed{Session: c.id, Stanzas: c.unacked})
+		s.noAnswer(ctx, c)
 	}
 	s.raise(ctx, push.SessionClose{Session: c.id})
 }
 
 // clientIQ returns the reply to a push request, and nil for other IQs.
 func (s *server) clientIQ(ctx context.Context, c *session, xml []byte) ([]byte, error) {
+	if displayed, err := push.ParseDisplayed(c.id, xml); err == nil {
+		s.raise(ctx, displayed)
+	}
 	request, err := push.ParseRequest(c.id, xml)
 	if errors.Is(err, push.ErrNotPush) {
 		return nil, nil
@@ -100,19 +104,31 @@ func (s *server) sent(ctx context.Context, account string, m push.Stanza) {
 	s.raise(ctx, push.ArchiveAdded{Account: account, Stanza: m})
 }
 
-// message is called for each message that an account receives.
+// message is called for each archived message that an account receives.
 func (s *server) message(ctx context.Context, account string, m push.Stanza, to []*session) {
 	s.raise(ctx, push.ArchiveAdded{Account: account, Stanza: m})
 	if len(to) == 0 {
-		s.raise(ctx, push.Offline{Account: account, Stanza: m})
+		s.stored(ctx, account, m)
 	}
 	for _, c := range to {
 		s.deliver(ctx, c, m)
 	}
 }
 
-// deliver is called for each stanza that is sent to a session, or queued.
+// unarchived is called for any other message, before deliver or stored.
+func (s *server) unarchived(ctx context.Context, account string, m push.Stanza) {
+	isCall := m.Content == push.ContentCall || m.Content == push.ContentCallEnd
+	s.raise(ctx, push.ArchiveAdded{Account: account, Stanza: m, NotArchived: !isCall})
+}
+
+func (s *server) stored(ctx context.Context, account string, m push.Stanza) {
+	s.raise(ctx, push.Offline{Account: account, Stanza: m})
+}
+
 func (s *server) deliver(ctx context.Context, c *session, stanza push.Stanza) {
+	if len(c.unacked) == 0 {
+		c.waitStart = time.Now()
+	}
 	c.unacked = append(c.unacked, stanza)
 	switch {
 	case c.hibernated:
@@ -131,16 +147,22 @@ func (s *server) connectionLost(ctx context.Context, c *session) {
 // resumed is called with the h of <resume/>, before the queue is sent again.
 func (s *server) resumed(ctx context.Context, c *session, h uint32) error {
 	c.hibernated = false
+	c.waitStart = time.Now()
 	s.raise(ctx, push.HibernationEnd{Session: c.id})
 	return s.acknowledged(ctx, c, h)
 }
 
-// noAnswer is called if an <r/> has had no answer for 30 seconds.
+// tick is called every second for each session with stream management.
+func (s *server) tick(ctx context.Context, c *session) {
+	isWaiting := len(c.unacked) > 0 && !c.hibernated && !c.overdue
+	if isWaiting && time.Since(c.waitStart) >= 30*time.Second {
+		s.noAnswer(ctx, c)
+	}
+}
+
 func (s *server) noAnswer(ctx context.Context, c *session) {
 	c.overdue = true
-	if len(c.unacked) > 0 {
-		s.raise(ctx, push.AckDelayed{Session: c.id, Stanzas: c.unacked})
-	}
+	s.raise(ctx, push.AckDelayed{Session: c.id, Stanzas: c.unacked})
 }
 
 // acknowledged is called with the h of an <a/>.
@@ -148,6 +170,9 @@ func (s *server) acknowledged(ctx context.Context, c *session, h uint32) error {
 	n := h - c.acked
 	if n > uint32(len(c.unacked)) {
 		return errors.New("h is out of range") // close the stream
+	}
+	if n > 0 {
+		c.waitStart = time.Now()
 	}
 	var ids []string
 	for _, stanza := range c.unacked[:n] {
@@ -158,6 +183,10 @@ func (s *server) acknowledged(ctx context.Context, c *session, h uint32) error {
 	c.overdue = false
 	s.raise(ctx, push.Acknowledged{Session: c.id, IDs: ids})
 	return nil
+}
+
+func (s *server) heard(ctx context.Context, c *session) error {
+	return s.acknowledged(ctx, c, c.acked+uint32(len(c.unacked)))
 }
 
 func (s *server) roomMessage(ctx context.Context, account string, m push.Stanza, in []*session) {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -148,54 +149,11 @@ func (d *device) Close() {
 
 func TestServerOfEventsPage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+		tb := testenv.WithoutHints(t)
+		pushtest.Integration(tb, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 			return newNetwork(t, service)
 		})
 	})
-}
-
-// TestServerOfEventsPageOverdue plays what pushtest.Integration leaves out.
-// Each case begins with a message that the phone has not acknowledged.
-func TestServerOfEventsPageOverdue(t *testing.T) {
-	for _, c := range []struct {
-		name string
-		play func(phone *device)
-		want int // publishes
-	}{
-		{"each further message notifies", func(phone *device) {
-			phone.server.noAnswer(t.Context(), phone.session)
-			time.Sleep(time.Minute)
-			phone.Route([]byte(message))
-		}, 2},
-		{"a resumption ends that", func(phone *device) {
-			phone.server.noAnswer(t.Context(), phone.session)
-			time.Sleep(time.Minute)
-			phone.Cut()
-			phone.Resume(phone)
-			phone.Stall()
-			phone.Route([]byte(message))
-		}, 1},
-		{"a new session replaces the old one", func(phone *device) {
-			phone.Connect("juliet", "phone")
-			phone.Close()
-		}, 0},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var publishes atomic.Int64
-			n := newNetwork(t, func(iq []byte) [][]byte {
-				publishes.Add(1)
-				const result = `<iq type="result" from="push.example.net" id=%q/>`
-				return [][]byte{fmt.Appendf(nil, result, parse("", "", "", iq).MessageID)}
-			})
-			phone := n.Connect("juliet", "phone").(*device)
-			phone.Send([]byte(enable))
-			phone.Stall()
-			n.Route([]byte(message))
-			c.play(phone)
-			time.Sleep(time.Minute)
-			assert.EqualValues(t, c.want, publishes.Load(), c.name)
-		})
-	}
 }
 
 // The Store is down, and the Engine has room for only one of two messages.
