@@ -21,6 +21,9 @@
 // also send an IQ to their push service before they enable push. So route the
 // clients' IQs for other domains, or pass them to [Session.Forward].
 //
+// A component must log in again whenever its stream ends, as examples/mellium
+// does. Even a stranger's stanza can make mellium end that stream.
+//
 // When the server stops, end the clients' streams. Then call host.Close, while
 // the publisher still works.
 //

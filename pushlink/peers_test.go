@@ -757,13 +757,17 @@ func TestMelliumExample(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 
-	// start runs the example until the end of the test, and returns its log.
-	start := func(t *testing.T, domain string, a netip.Addr, flags ...string) *journal {
+	example := func(domain string, a netip.Addr, flags ...string) *exec.Cmd {
 		pem := prosody.writeFile(domain+".pem", keyPairPEM(ca.issue(domain)))
-		cmd := exec.Command(program, "-domain", domain, "-cert", pem, "-key", pem,
+		cmd := exec.CommandContext(ctx, program, "-domain", domain, "-cert", pem, "-key", pem,
 			"-listen", netip.AddrPortFrom(a, 5222).String())
 		cmd.Args = append(append(cmd.Args, flags...), "juliet:pw", "romeo:pw")
 		cmd.Env = append(os.Environ(), "SSL_CERT_FILE="+filepath.Join(prosody.dir, "ca.pem"))
+		return cmd
+	}
+	// start runs the example until the end of the test, and returns its log.
+	start := func(t *testing.T, domain string, a netip.Addr, flags ...string) *journal {
+		cmd := example(domain, a, flags...)
 		log := new(journal)
 		cmd.Stderr = log
 		require.NoError(t, cmd.Start())
@@ -806,11 +810,39 @@ func TestMelliumExample(t *testing.T) {
 		assert.NotNil(t, refusal.Find("not-allowed"), "%s", refusal)
 		assert.Eventually(t, logs("unable to register"), time.Minute, 10*time.Millisecond)
 	})
+	via := netip.AddrPortFrom(prosody.address, 5347).String()
+	t.Run("wrong secret", func(t *testing.T) {
+		cmd := example(componentDomain, l.newAddress(), "-via", via, "-secret", "wrong")
+		out, err := cmd.CombinedOutput()
+		assert.EqualError(t, err, "exit status 1")
+		assert.Contains(t, string(out), "logging in as a component: not-authorized")
+	})
 	t.Run("via", func(t *testing.T) {
 		a := l.newAddress()
-		start(t, componentDomain, a,
-			"-via", netip.AddrPortFrom(prosody.address, 5347).String(), "-secret", "secret")
+		start(t, componentDomain, a, "-via", via, "-secret", "secret")
 		ring(t, componentDomain, a)
+	})
+	t.Run("restart of Prosody", func(t *testing.T) {
+		a := l.newAddress()
+		log := start(t, componentDomain, a, "-via", via, "-secret", "secret")
+		phone := logInClient(t, a, componentDomain, "juliet")
+		require.NoError(t, phone.EnablePush(ctx, service, "n", ""))
+		phone.Close()
+		romeo := logInClient(t, a, componentDomain, "romeo")
+
+		prosody.process.Stop()
+		isDown := func() bool { return strings.Contains(log.String(), "has no stream") }
+		require.Eventually(t, isDown, time.Minute, 10*time.Millisecond)
+		before := prosody.publishes.Load()
+		must(romeo.Chat("juliet@"+componentDomain, "Hi"))
+		refusal := must(romeo.Ask(ctx, string(command(service))))
+		assert.NotNil(t, refusal.Find("remote-server-timeout"), "%s", refusal)
+
+		prosody.start(t)
+		hasRung := func() bool { return prosody.publishes.Load() > before }
+		require.Eventually(t, hasRung, 2*time.Minute, 10*time.Millisecond)
+		reply := must(romeo.Ask(ctx, string(command(service))))
+		assert.NotNil(t, reply.Find("note"), "%s", reply)
 	})
 }
 

@@ -16,8 +16,11 @@
 //	go run ./examples/mellium -domain chat.example.com -cert cert.pem \
 //		-key key.pem -via localhost:5347 -secret SECRET juliet:PASSWORD
 //
-// The file remote.go sets up push for both ways. In server.go, the comments
-// that begin with "Push:" mark what a server adds for push.
+// The first login as a component must succeed. If that stream ends later, the
+// clients stay connected, and the program logs in again.
+//
+// The files remote.go and component.go set up push for both ways. In server.go,
+// the comments that begin with "Push:" mark what a server adds for push.
 package main
 
 import (
@@ -172,7 +175,11 @@ func connect(ctx context.Context, s *server, o options) error {
 
 // connectVia logs in as a component. It gives up when ctx is done.
 func connectVia(ctx context.Context, s *server, o options, policy push.Policy) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", o.via)
+	s.dialVia = func(ctx context.Context) (net.Conn, error) {
+		dialer := net.Dialer{Timeout: loginTimeout}
+		return dialer.DialContext(ctx, "tcp", o.via)
+	}
+	conn, err := s.dialVia(ctx)
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"crypto/tls"
 	"encoding/xml"
 	"errors"
-	"fmt"
 	"log"
 	"log/slog"
 	"net"
@@ -14,7 +13,6 @@ import (
 	"slices"
 
 	"mellium.im/xmlstream"
-	"mellium.im/xmpp"
 	"mellium.im/xmpp/component"
 	"mellium.im/xmpp/stanza"
 	"mellium.im/xmpp/stream"
@@ -64,23 +62,6 @@ func (s *server) check(ctx context.Context, service string) {
 		service)
 }
 
-// startComponent starts push as a component of the server behind conn.
-func (s *server) startComponent(conn net.Conn, p push.Policy, secret string) error {
-	via, err := component.NewSession(context.Background(), s.domain, []byte(secret), conn)
-	if err != nil {
-		return fmt.Errorf("logging in as a component: %w", err)
-	}
-	s.via = via
-	if err := s.startPush(mellium.Publisher{Session: via}, p); err != nil {
-		return err
-	}
-	go func() {
-		err := via.Serve(xmpp.HandlerFunc(s.handleRemote))
-		s.fail(fmt.Errorf("the other server has ended the stream: %v", err))
-	}()
-	return nil
-}
-
 func (s *server) startPush(publisher push.Publisher, p push.Policy) error {
 	host, _, err := pushhost.New(push.Config{
 		Host:      s.domain.String(),
@@ -92,11 +73,14 @@ func (s *server) startPush(publisher push.Publisher, p push.Policy) error {
 	return err
 }
 
-// close stops push. The Host still sends pending notifications, so the Link is
-// closed after it.
+// close stops push. The Host still sends pending notifications, so the way to
+// other domains is closed after it.
 func (s *server) close(ctx context.Context) error {
 	if s.link != nil {
 		defer s.link.Close()
+	}
+	if s.stopVia != nil {
+		defer s.stopVia()
 	}
 	return s.push.Close(ctx)
 }
@@ -119,9 +103,13 @@ func (s *server) sendRemote(c *mellium.Session, e pushhost.Tokens) error {
 		return err
 	}
 	if size > maxRemote {
-		return refuse(c, e[0].(xml.StartElement))
+		return refuse(c, e, stanza.Error{Type: stanza.Modify, Condition: stanza.PolicyViolation})
 	}
-	return s.via.Send(context.Background(), out.TokenReader())
+	if err := s.via.Load().Send(context.Background(), out.TokenReader()); err != nil {
+		// The component has no stream, which is no reason to end the client's.
+		return refuse(c, e, stanza.Error{Type: stanza.Wait, Condition: stanza.RemoteServerTimeout})
+	}
+	return nil
 }
 
 // writtenSize returns the number of bytes that mellium writes for e.
@@ -139,8 +127,9 @@ func writtenSize(e pushhost.Tokens) (int, error) {
 	return text.Len(), err
 }
 
-// refuse tells the client c that its stanza is too large.
-func refuse(c *mellium.Session, start xml.StartElement) error {
+// refuse tells the client c why its stanza e was not sent.
+func refuse(c *mellium.Session, e pushhost.Tokens, reason stanza.Error) error {
+	start := e[0].(xml.StartElement)
 	if typ := attribute(&start, "type"); typ == "error" || typ == "result" {
 		return nil // a reply gets no reply
 	}
@@ -149,8 +138,7 @@ func refuse(c *mellium.Session, start xml.StartElement) error {
 		{Name: xml.Name{Local: "id"}, Value: attribute(&start, "id")},
 		{Name: xml.Name{Local: "from"}, Value: attribute(&start, "to")},
 	}}
-	tooLarge := stanza.Error{Type: stanza.Modify, Condition: stanza.PolicyViolation}
-	return c.Send(xmlstream.Wrap(tooLarge.TokenReader(), reply))
+	return c.Send(xmlstream.Wrap(reason.TokenReader(), reply))
 }
 
 // handleRemote handles a stanza from another domain to the component.

@@ -46,7 +46,10 @@ type server struct {
 	push *pushhost.Host
 	// One of link and via leads to other domains.
 	link *pushlink.Link
-	via  *xmpp.Session
+	via  atomic.Pointer[xmpp.Session] // the component's latest stream
+
+	dialVia func(context.Context) (net.Conn, error) // connects for a new via
+	stopVia func()                                  // ends via, and the attempts to replace it
 
 	// mu guards the fields below.
 	mu        sync.Mutex

@@ -1,0 +1,140 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"time"
+
+	"mellium.im/xmpp"
+	"mellium.im/xmpp/component"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/mellium"
+)
+
+// This file keeps the server logged in as a component (XEP-0114).
+//
+// The stream ends when the other server restarts. A stranger can end it too,
+// and the stanzas behind his are then lost. That is because mellium takes an
+// element in the namespace of streams for a stream error, even inside a message
+// (internal/stream/reader.go). It also answers each request itself, and fails
+// if it cannot parse the sender or if the ID makes the answer too large.
+//
+// So no stream error is final, not even a conflict. If the other server lets a
+// new login replace an old one, stop the old process yourself.
+
+const (
+	// loginTimeout limits a connection attempt, and then the login.
+	loginTimeout = 30 * time.Second
+	// loginPause is the pause before each further login.
+	loginPause = time.Second
+	// stableAfter is how long a stream must last to end an outage.
+	stableAfter = time.Minute
+)
+
+// startComponent starts push as a component of the server behind conn. Whenever
+// the stream ends, the server connects again with s.dialVia.
+func (s *server) startComponent(conn net.Conn, p push.Policy, secret string) error {
+	if err := s.logInComponent(conn, secret); err != nil {
+		return err
+	}
+	// While there is no stream, a publish fails, and the Engine repeats it.
+	publish := func(ctx context.Context, n *push.Notification) error {
+		return mellium.Publisher{Session: s.via.Load()}.Publish(ctx, n)
+	}
+	if err := s.startPush(push.PublisherFunc(publish), p); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	s.stopVia = cancel
+	go s.keepComponent(ctx, secret)
+	return nil
+}
+
+// logInComponent logs in on conn, and sets s.via. If that fails, it closes conn.
+func (s *server) logInComponent(conn net.Conn, secret string) error {
+	// As in logIn, a context would be unsafe.
+	conn.SetDeadline(time.Now().Add(loginTimeout))
+	via, err := component.NewSession(context.Background(), s.domain, []byte(secret), conn)
+	if err != nil {
+		conn.Close()
+		return fmt.Errorf("logging in as a component: %w", err)
+	}
+	conn.SetDeadline(time.Time{})
+	s.via.Store(via)
+	return nil
+}
+
+// keepComponent serves one stream after another, until ctx is done.
+func (s *server) keepComponent(ctx context.Context, secret string) {
+	var outage outageLog
+	for {
+		began := time.Now()
+		err := s.serveComponent(ctx)
+		if time.Since(began) >= stableAfter {
+			outage = outageLog{}
+		}
+		for err != nil {
+			if ctx.Err() != nil {
+				return
+			}
+			outage.failed(err)
+			err = s.reconnect(ctx, secret)
+		}
+		outage.recovered()
+	}
+}
+
+// serveComponent serves s.via, and returns why that stream has ended.
+func (s *server) serveComponent(ctx context.Context) error {
+	via := s.via.Load()
+	defer via.Conn().Close()
+	stop := context.AfterFunc(ctx, func() { via.Conn().Close() })
+	defer stop()
+	if err := via.Serve(xmpp.HandlerFunc(s.handleRemote)); err != nil {
+		return err
+	}
+	return errors.New("the other server has ended the stream")
+}
+
+// reconnect pauses, and then tries once to log in.
+func (s *server) reconnect(ctx context.Context, secret string) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(loginPause):
+	}
+	conn, err := s.dialVia(ctx)
+	if err != nil {
+		return err
+	}
+	return s.logInComponent(conn, secret)
+}
+
+// An outageLog logs ever fewer failures of an outage: the first, the second,
+// the fourth, and so on.
+type outageLog struct {
+	failures int
+	next     int  // the number of the next failure to log
+	isDown   bool // the last line has reported a failure
+}
+
+func (l *outageLog) failed(err error) {
+	l.failures++
+	if l.failures < l.next {
+		return
+	}
+	l.next = 2 * l.failures
+	l.isDown = true
+	log.Printf("the component has no stream, and keeps trying: %.200q", err)
+}
+
+func (l *outageLog) recovered() {
+	if l.isDown {
+		log.Print("the component is connected again")
+	}
+	l.isDown = false
+}
