@@ -73,7 +73,7 @@ func (c *spaceCounter) spaceLen(start xml.StartElement) int {
 		return stanzaxml.EscapedLen(start.Name.Space)
 	}
 	for _, a := range start.Attr {
-		if a.Name == (xml.Name{Local: "xmlns"}) {
+		if isDefaultDeclaration(a) {
 			return stanzaxml.EscapedLen(a.Value)
 		}
 	}

@@ -4,10 +4,10 @@ import (
 	"encoding/xml"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"mellium.im/xmlstream"
 
+	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -15,11 +15,8 @@ import (
 // form that other parsers refuse. With such a tag, anybody could end the stream
 // of a message's recipient.
 
-// These namespaces are reserved (Namespaces in XML 1.0 §3).
-const (
-	nsXML   = "http://www.w3.org/XML/1998/namespace"
-	nsXMLNS = "http://www.w3.org/2000/xmlns/"
-)
+// nsXMLNS is the namespace of declarations (Namespaces in XML 1.0 §3).
+const nsXMLNS = "http://www.w3.org/2000/xmlns/"
 
 // isWellFormed reports whether an encoder writes start as a well-formed tag.
 func isWellFormed(start xml.StartElement) bool {
@@ -34,25 +31,55 @@ func isWellFormed(start xml.StartElement) bool {
 	return !repeatsAttribute(start.Attr)
 }
 
-// isValidName reports whether a name that a decoder has read is valid without
-// its prefix. For example, package xml reads "p:1", and writes it as "1".
+// isValidName reports whether a name is valid without the prefix that a decoder
+// has removed.
 func isValidName(name xml.Name) bool {
-	local := name.Local
 	// A server's own tokens can have a prefix in Local, as in "xml:lang".
-	hasBadColon := strings.HasPrefix(local, ":") || strings.HasSuffix(local, ":")
-	if name.Space == nsXMLNS || local == "" || hasBadColon {
+	first, _, _ := strings.Cut(name.Local, ":")
+	if !stanzaxml.IsLocalName(first) {
 		return false
 	}
-	if local[0] < utf8.RuneSelf {
-		return strings.IndexByte("-.0123456789", local[0]) < 0
-	}
-	_, err := xml.NewDecoder(strings.NewReader("<" + local + "/>")).RawToken()
-	return err == nil
+	return name.Space != nsXMLNS && !strings.HasSuffix(name.Local, ":")
 }
 
-// isReserved reports whether an element has the prefix "xml". Such an element
-// is well-formed but has no meaning, and package xml writes it wrongly.
-func isReserved(start xml.StartElement) bool { return start.Name.Space == nsXML }
+// isDefaultDeclaration reports whether a is the attribute xmlns.
+func isDefaultDeclaration(a xml.Attr) bool { return a.Name == xml.Name{Local: "xmlns"} }
+
+// writtenSpace returns the namespace that an encoder declares for an element.
+// If the name has none, the encoder copies the attribute xmlns.
+func writtenSpace(start xml.StartElement) string {
+	if start.Name.Space != "" {
+		return start.Name.Space
+	}
+	if i := slices.IndexFunc(start.Attr, isDefaultDeclaration); i >= 0 {
+		return start.Attr[i].Value
+	}
+	return ""
+}
+
+// hasSeparator reports whether a namespace of a start tag has a separator.
+func hasSeparator(start xml.StartElement) bool {
+	inName := func(a xml.Attr) bool { return stanzaxml.HasSeparator(a.Name.Space) }
+	return stanzaxml.HasSeparator(writtenSpace(start)) || slices.ContainsFunc(start.Attr, inName)
+}
+
+// encodeSeparators encodes the separators in the namespaces of a tag. Refusing
+// the tag would lose a message because of a stray space in one of its payloads.
+func encodeSeparators(start xml.StartElement) xml.StartElement {
+	start = start.Copy()
+	start.Name.Space = stanzaxml.EncodeSeparators(start.Name.Space)
+	for i, a := range start.Attr {
+		start.Attr[i].Name.Space = stanzaxml.EncodeSeparators(a.Name.Space)
+		if isDefaultDeclaration(a) {
+			start.Attr[i].Value = stanzaxml.EncodeSeparators(a.Value)
+		}
+	}
+	return start
+}
+
+// isReserved reports whether an element must not be inside a stanza. Such an
+// element can be well-formed, as <xml:a/> is, but has no meaning there.
+func isReserved(start xml.StartElement) bool { return stanzaxml.IsReserved(writtenSpace(start)) }
 
 // withoutReserved removes the reserved descendants of e.
 func withoutReserved(e pushhost.Tokens) pushhost.Tokens {

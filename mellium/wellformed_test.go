@@ -34,6 +34,7 @@ func TestReadRefusesWhatEndsTheRecipientsStream(t *testing.T) {
 		`<p:1 xmlns:p="x"/>`,
 		`<a xmlns:p="x" p:·=""/>`,
 		`<:a/>`,
+		`<a xmlns:p="}" xmlns:q="%7D" p:b="" q:b=""/>`,
 		`<a xmlns:p="http://www.w3.org/2000/xmlns/" p:b=""/>`,
 	} {
 		_, err := mellium.Read(tokens(`<message>`+child+`</message>`).TokenReader(), nil)
@@ -72,4 +73,25 @@ func TestReadAcceptsAPrefixInAName(t *testing.T) {
 	start.Attr = []xml.Attr{{Name: xml.Name{Local: "xml:lang"}, Value: "en"}}
 	_, err := mellium.Read(xmlstream.Wrap(nil, start), nil)
 	assert.NoError(t, err)
+}
+
+// Expat or mellium would refuse each child as package xml writes it.
+func TestReadChangesWhatOtherParsersRefuse(t *testing.T) {
+	for child, want := range map[string]string{
+		`<a xmlns="urn:a}b"><b/></a>`:   `<a xmlns="urn:a%7Db"><b></b></a>`,
+		`<a xmlns="a &#10;&#9;&#13;"/>`: `<a xmlns="a%20%0A%09%0D"></a>`,
+		`<a xmlns:p="}" p:b=""/>`:       `<a xmlns:_="%7D" _:b=""></a>`,
+		`<p:a xmlns:p="" xmlns="}"/>`:   `<a xmlns="%7D"></a>`,
+		`<xmlns xmlns="}"/>`:            `<xmlns xmlns="%7D"></xmlns>`,
+
+		`<p:a xmlns:p="" xmlns="http://www.w3.org/2000/xmlns/"/>`:        "",
+		`<p:a xmlns:p="" xmlns="http://www.w3.org/XML/1998/namespace"/>`: "",
+		`<p:a xmlns:p="" xmlns="` + stream.NS + `"/>`:                    "",
+		`<close xmlns="urn:ietf:params:xml:ns:xmpp-framing"/>`:           "",
+	} {
+		const format = `<message xmlns="jabber:client" id="m">%s<body>Hi</body></message>`
+		e, err := readText(fmt.Sprintf(format, child))
+		require.NoError(t, err, child)
+		assert.Equal(t, fmt.Sprintf(format, want), relay(t, "Send", e))
+	}
 }

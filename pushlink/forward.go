@@ -206,9 +206,8 @@ var (
 	// plainName matches the names that all parsers accept. Tigase accepts 1,024
 	// characters (SimpleParser.java in tigase-xmltools).
 	plainName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,99}$`)
-	// oddSpace matches characters that parsers use as separators, and the
-	// namespaces that must not be declared (Namespaces in XML 1.0 §3).
-	oddSpace = regexp.MustCompile(`[^!-~]|^http://www.w3.org/(XML/1998/namespace|2000/xmlns/)$`)
+	// oddSpace matches a namespace with more than visible ASCII.
+	oddSpace = regexp.MustCompile(`[^!-~]`)
 )
 
 // A parsedIQ is the result of parseIQ.
@@ -284,13 +283,14 @@ func (iq *parsedIQ) rewriteChildren(d *xml.Decoder) error {
 // checkStart returns an error if a parser might refuse the element that begins
 // with t. The IQ itself has depth 1.
 func checkStart(t xml.StartElement, depth int) error {
+	space := t.Name.Space
 	switch {
 	case depth > maxDepth:
 		return fmt.Errorf("%w: it has more than %d levels", errTooLarge, maxDepth)
 	case !plainName.MatchString(t.Name.Local):
 		return fmt.Errorf("%w: the name %.40q is unusual", errXML, t.Name.Local)
-	case oddSpace.MatchString(t.Name.Space):
-		return fmt.Errorf("%w: the namespace %.60q is unusual", errXML, t.Name.Space)
+	case oddSpace.MatchString(space), stanzaxml.HasSeparator(space), stanzaxml.IsReserved(space):
+		return fmt.Errorf("%w: the namespace %.60q is unusual", errXML, space)
 	}
 	return nil
 }

@@ -89,6 +89,8 @@ func refusedRequests() []refusedRequest {
 		{containing(`<a xmlns="n" xmlns="n"/>`), bad, "duplicate attribute"},
 		{containing(`<a xmlns="a&#10;b"/>`), bad, "the namespace"},
 		{containing(`<a xmlns="http://www.w3.org/2000/xmlns/"/>`), bad, "the namespace"},
+		{containing(`<a xmlns="urn:a}b"/>`), bad, "the namespace"},
+		{containing(`<a xmlns="` + nsStream + `"/>`), bad, "the namespace"},
 		{containing(`<xml:v/>`), bad, "the namespace"},
 		{containing(strings.Repeat("x", maxRequest)), tooLarge, "more than 16384 bytes"},
 		{containing(nested(maxDepth - 4)), tooLarge, "levels"},

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 )
 
 // This file contains a tree of elements, for code that changes a stanza and
@@ -45,7 +43,8 @@ func NewElement(space, local string, children ...*Element) *Element {
 }
 
 // ParseElement parses a stanza. It replaces an empty namespace, and the
-// namespaces of streams of servers and components, by NSClient.
+// namespaces of streams of servers and components, by NSClient. It omits the
+// descendants with a reserved namespace, which Append could not write.
 func ParseElement(data []byte) (*Element, error) {
 	d := xml.NewDecoder(bytes.NewReader(data))
 	var open []*Element
@@ -64,9 +63,11 @@ func ParseElement(data []byte) (*Element, error) {
 			switch {
 			case len(open) >= MaxDepth, root != nil && len(open) == 0, !e.hasValidNames():
 				return nil, errTree
+			case root == nil && IsReserved(e.Name.Space):
+				return nil, errTree
 			case root == nil:
 				root = e
-			default:
+			case !IsReserved(e.Name.Space):
 				open[len(open)-1].Add(e)
 			}
 			open = append(open, e)
@@ -93,7 +94,7 @@ func elementOf(start xml.StartElement) *Element {
 		e.Name.Space = NSClient
 	}
 	for _, a := range start.Attr {
-		if a.Name.Space != "xmlns" && a.Name.Local != "xmlns" {
+		if a.Name.Space != "xmlns" && a.Name.Space != xmlnsNS && a.Name.Local != "xmlns" {
 			e.Attrs = append(e.Attrs, a)
 		}
 	}
@@ -104,11 +105,11 @@ func elementOf(start xml.StartElement) *Element {
 // stay valid if they are written with other prefixes. The decoder does not
 // check that.
 func (e *Element) hasValidNames() bool {
-	if !isLocalName(e.Name.Local) {
+	if !IsLocalName(e.Name.Local) {
 		return false
 	}
 	for i, a := range e.Attrs {
-		if !isLocalName(a.Name.Local) {
+		if !IsLocalName(a.Name.Local) {
 			return false
 		}
 		if slices.ContainsFunc(e.Attrs[:i], func(b xml.Attr) bool { return b.Name == a.Name }) {
@@ -116,13 +117,6 @@ func (e *Element) hasValidNames() bool {
 		}
 	}
 	return true
-}
-
-// isLocalName reports whether s begins like a name without a prefix. The
-// decoder has checked the rest.
-func isLocalName(s string) bool {
-	r, _ := utf8.DecodeRuneInString(s)
-	return (r == '_' || unicode.IsLetter(r)) && !strings.ContainsRune(s, ':')
 }
 
 // Attr returns the value of an attribute without a namespace, or "".
@@ -193,7 +187,7 @@ func (e *Element) Append(dst []byte) []byte { return e.append(dst, "") }
 func (e *Element) append(dst []byte, outer string) []byte {
 	dst = append(dst, "<"+e.Name.Local...)
 	if e.Name.Space != outer {
-		dst = AppendAttr(dst, "xmlns", e.Name.Space)
+		dst = AppendAttr(dst, "xmlns", EncodeSeparators(e.Name.Space))
 	}
 	dst = e.appendAttrs(dst)
 	if len(e.Nodes) == 0 {
@@ -219,10 +213,13 @@ func (e *Element) appendAttrs(dst []byte) []byte {
 		if len(dst) > MaxBytes {
 			break
 		}
+		if HasSeparator(a.Name.Space) {
+			continue // encoding it could repeat the name of another attribute
+		}
 		switch a.Name.Space {
 		case "":
 			dst = AppendAttr(dst, a.Name.Local, a.Value)
-		case xmlNS, "xml":
+		case xmlNS:
 			dst = AppendAttr(dst, "xml:"+a.Name.Local, a.Value)
 		default: // declare a new prefix for each attribute
 			prefixes++

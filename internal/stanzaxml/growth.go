@@ -28,10 +28,10 @@ func (g *Growth) Add(length int) { g.excess += max(length-usualSpace, 0) }
 func (g *Growth) TooLarge() bool { return g.excess > maxExcess }
 
 // EscapedLen returns the number of bytes that AppendEscaped writes for a
-// namespace.
+// namespace whose separators are encoded.
 func EscapedLen(space string) int {
 	var buf [usualSpace]byte
-	return len(AppendEscaped(buf[:0], space))
+	return len(AppendEscaped(buf[:0], EncodeSeparators(space)))
 }
 
 // GrowsTooMuch reports whether Append would exceed the limit of Growth.

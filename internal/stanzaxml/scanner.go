@@ -56,9 +56,6 @@ const maxAttrs = 32
 
 type declaration struct{ prefix, uri string }
 
-// xmlNS is the namespace of the prefix xml, which needs no declaration.
-const xmlNS = "http://www.w3.org/XML/1998/namespace"
-
 var (
 	errEOF       = errors.New("unexpected end")
 	errSyntax    = errors.New("not well-formed")
