@@ -532,7 +532,7 @@ func (s *Server) shakeHands(t *stream) (name string, err error) {
 func (s *Server) readComponent(t *stream, name string) error {
 	for {
 		s.db.Room()
-		st, err := t.in.Next()
+		st, err := s.nextOfComponent(t, name)
 		if err != nil {
 			return err
 		}

@@ -370,3 +370,80 @@ func TestEndlessAttributes(t *testing.T) {
 		}
 	}
 }
+
+// numbered repeats a format n times, with the numbers from 0.
+func numbered(format string, n int) string {
+	var text strings.Builder
+	for i := range n {
+		fmt.Fprintf(&text, format, i)
+	}
+	return text.String()
+}
+
+// xmpp.js returns the payload of an unknown request as it has received it.
+func TestWrittenTagCanReturn(t *testing.T) {
+	for _, attrs := range []string{
+		numbered(" p:a%d=''", maxAttr),
+		" id='" + strings.Repeat("&#61;", maxValues+1) + "'",
+	} {
+		text := "<iq xmlns:p='urn:p'><x" + attrs + "/></iq>"
+		for range 2 {
+			e, err := NewReader(strings.NewReader(text)).Next()
+			if err != nil {
+				t.Fatalf("%.50s: %v", text, err)
+			}
+			text = e.String()
+		}
+	}
+}
+
+func TestDeclarationsBeforeLogin(t *testing.T) {
+	many := numbered(" xmlns:p%d='p'", maxAttr+1)
+	r := NewReader(strings.NewReader("<s:stream xmlns:s='" + NSStream + "'" + many + ">"))
+	if _, err := r.Header(); !errors.Is(err, ErrTooMuch) {
+		t.Errorf("Header: got %v", err)
+	}
+	r = NewReader(strings.NewReader("<auth" + many + "/>"))
+	r.Limit(16 << 10)
+	if _, err := r.Next(); !errors.Is(err, ErrTooMuch) {
+		t.Errorf("Next: got %v", err)
+	}
+}
+
+func TestStreamErrorInsideStanza(t *testing.T) {
+	const in = "<message><error xmlns='" + NSStream + "'><a/></error><body/></message>"
+	e, err := NewReader(strings.NewReader(in)).Next()
+	if err != nil || e.String() != "<message><body/></message>" {
+		t.Errorf("got %v, %v", e, err)
+	}
+}
+
+// FuzzSkip checks that Skip finds the end of an element, wherever the limit has
+// interrupted it.
+func FuzzSkip(f *testing.F) {
+	const tricky = `<a b="/>" c='"'>'><b/><![CDATA[]></a><!--]]]><c d='/'></c ></a>`
+	for limit := range uint8(len(tricky)) {
+		f.Add(tricky, limit)
+	}
+	f.Fuzz(func(t *testing.T, text string, limit uint8) {
+		whole := NewReader(strings.NewReader(text))
+		if _, err := whole.Next(); err != nil || whole.skipSpace() != io.EOF {
+			return // text is not one element
+		}
+		if text[0] != '<' || text[1] == '!' {
+			return
+		}
+		r := NewReader(strings.NewReader(text + "<next/>"))
+		r.Limit(int(limit) + 1)
+		r.Next()
+		if _, isRefused := r.Refused(); isRefused {
+			if err := r.Skip(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		r.Limit(maxBytes)
+		if e, err := r.Next(); err != nil || !e.Is("", "next") {
+			t.Errorf("got %v, %v", e, err)
+		}
+	})
+}

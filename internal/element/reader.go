@@ -10,7 +10,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
@@ -20,15 +19,15 @@ import (
 const (
 	maxBytes = 256 << 10 // maximum size of an element, if Limit is not called
 	maxDepth = 48        // levels of nested elements
-	maxAttr  = 64        // attributes of an element, including declarations
+	maxAttr  = 64        // attributes of an element; see countAttrs
 	// maxGrowth limits the Size of an element, as a multiple of the limit for
 	// received bytes. The XML that Append writes can be longer than the
 	// received XML, which can declare a namespace once and use it in many
 	// elements.
 	maxGrowth = 4
-	// maxEquals limits the characters = in a tag or CDATA section. A Decoder
-	// collects all attributes of a tag before maxAttr can be checked.
-	maxEquals = 2000
+	// maxValues limits the attributes and declarations of a tag. A Decoder
+	// collects them all before maxAttr can be checked.
+	maxValues = 2000
 )
 
 // maxIdleBuffer is the size in bytes of the largest element after which a
@@ -62,47 +61,10 @@ type Reader struct {
 	size    int          // Size of the element that is being read
 	trusted bool         // the XML was written by this program
 
-	growth stanzaxml.Growth // of the element that is being read
-}
-
-// input passes the bytes of an element to a Decoder. The Decoder does not read
-// ahead, because input is an io.ByteReader.
-type input struct {
-	*bufio.Reader
-	left   int     // number of bytes until the element exceeds its maximum size
-	err    error   // the error that ended the input
-	replay []byte  // bytes to return before those of the Reader
-	copied *[]byte // if not nil, receives a copy of each byte
-	equals int     // number of characters = that the current tag may still have
-	inTag  bool    // the latest < belongs to a token that is not complete
-}
-
-func (in *input) ReadByte() (c byte, err error) {
-	if len(in.replay) > 0 {
-		c = in.replay[0]
-		in.replay = in.replay[1:]
-		return c, nil
-	}
-	in.left--
-	if in.left < 0 {
-		in.err = ErrTooMuch
-		return 0, in.err
-	}
-	c, in.err = in.Reader.ReadByte()
-	if in.copied != nil {
-		*in.copied = append(*in.copied, c)
-	}
-	switch {
-	case c == '<':
-		in.inTag = true
-		in.equals = maxEquals
-	case c == '=' && in.inTag && in.left < math.MaxInt/2: // see Reader.Trust
-		in.equals--
-		if in.equals < 0 {
-			in.err = ErrTooMuch
-		}
-	}
-	return c, in.err
+	// The fields below describe the element that is being read.
+	growth    stanzaxml.Growth
+	root      *Element // nil until its start tag is accepted
+	isRefused bool     // see Refused
 }
 
 // Limit sets the maximum size of an element in bytes, for all elements that
@@ -203,6 +165,7 @@ func (r *Reader) startOfStream() (xml.StartElement, error) {
 // begin prepares the Reader for the next element.
 func (r *Reader) begin() {
 	r.in.left = r.maxSize
+	r.in.at = position{}
 	r.size = 0
 	r.growth = stanzaxml.Growth{}
 	if r.dec != nil {
@@ -217,7 +180,12 @@ func (r *Reader) begin() {
 
 // Next reads the next element. It ignores white space, which clients send to
 // keep the connection alive.
+//
+// Next omits the descendants of a stanza that have the namespace of a stream,
+// because they would end the stream of some recipients.
 func (r *Reader) Next() (*Element, error) {
+	r.root = nil
+	r.isRefused = false
 	if err := r.skipSpace(); err != nil {
 		return nil, err
 	}
@@ -225,6 +193,7 @@ func (r *Reader) Next() (*Element, error) {
 	start := r.dec.InputOffset()
 	e, err := r.readTree()
 	if err != nil {
+		r.isRefused = errors.Is(err, ErrTooMuch) || err == errName
 		return nil, err
 	}
 	if r.dec.InputOffset()-start > maxIdleBuffer {
@@ -234,6 +203,24 @@ func (r *Reader) Next() (*Element, error) {
 		return nil, ErrClosed
 	}
 	return e, nil
+}
+
+// Refused reports whether the latest call of Next has refused an element for
+// its names or because of a limit. It returns that element without its
+// children, or nil if the start tag itself was refused.
+func (r *Reader) Refused() (start *Element, ok bool) {
+	if !r.isRefused || r.root == nil {
+		return nil, r.isRefused
+	}
+	return &Element{Name: r.root.Name, Attr: r.root.Attr}, true
+}
+
+// Skip discards the rest of a refused element, whatever its size. Next can then
+// read the following element.
+func (r *Reader) Skip() error {
+	r.root = nil
+	r.dec = nil
+	return r.in.skip()
 }
 
 // skipSpace waits for a byte that is not white space.
@@ -264,11 +251,7 @@ func (r *Reader) readTree() (*Element, error) {
 				return nil, err
 			}
 			r.countSpaces(e, open)
-			if len(open) > 0 {
-				open[len(open)-1].Add(e)
-			} else if r.mayHaveGrown(e) {
-				r.in.left += (maxGrowth - 1) * maxBytes
-			}
+			r.attach(e, open)
 			open = append(open, e)
 		case xml.EndElement:
 			switch len(open) {
@@ -289,6 +272,23 @@ func (r *Reader) readTree() (*Element, error) {
 		if err := r.checkLimits(len(open)); err != nil {
 			return nil, err
 		}
+	}
+}
+
+// attach adds e to the tree that is being read.
+func (r *Reader) attach(e *Element, ancestors []*Element) {
+	if len(ancestors) == 0 {
+		if r.checkLimits(1) == nil {
+			r.root = e
+		}
+		if r.mayHaveGrown(e) {
+			r.in.left += (maxGrowth - 1) * maxBytes
+		}
+		return
+	}
+	isInStanza := ancestors[0].Name.Space == ""
+	if !isInStanza || !stanzaxml.IsStreamSpace(e.Name.Space) {
+		ancestors[len(ancestors)-1].Add(e)
 	}
 }
 
@@ -332,8 +332,6 @@ func (r *Reader) token() (xml.Token, error) {
 	t, err := r.dec.Token()
 	switch {
 	case err == nil:
-		_, text := t.(xml.CharData) // the Decoder has read the < after a text
-		r.in.inTag = r.in.inTag && text
 		return t, nil
 	case r.in.err != nil:
 		return nil, r.in.err
@@ -345,14 +343,15 @@ func (r *Reader) token() (xml.Token, error) {
 // Encoding/xml accepts names, namespaces and repeated attributes that other
 // parsers reject. They would end the streams of the recipients.
 func (r *Reader) element(t xml.StartElement) (*Element, error) {
-	if len(t.Attr) > maxAttr && !r.trusted {
+	count := r.countAttrs(t)
+	if count > maxAttr && !r.trusted {
 		return nil, fmt.Errorf("%w: more than %d attributes", ErrTooMuch, maxAttr)
 	}
 	// Most callers set one more attribute.
-	e := &Element{Name: t.Name, Attr: make([]xml.Attr, 0, len(t.Attr)+1)}
-	valid := isName(t.Name.Local) && isNamespace(t.Name.Space)
+	e := &Element{Name: t.Name, Attr: make([]xml.Attr, 0, count+1)}
+	valid := stanzaxml.IsLocalName(t.Name.Local) && isNamespace(t.Name.Space)
 	for _, a := range t.Attr {
-		if a.Name.Space == "xmlns" || a.Name == (xml.Name{Local: "xmlns"}) {
+		if isDeclaration(a) {
 			valid = valid && (a.Name.Local == "xml" || isNamespace(a.Value))
 			continue
 		}
@@ -361,7 +360,7 @@ func (r *Reader) element(t xml.StartElement) (*Element, error) {
 			valid = false
 		}
 		repeated := slices.ContainsFunc(e.Attr, func(b xml.Attr) bool { return a.Name == b.Name })
-		if isName(a.Name.Local) && !repeated {
+		if stanzaxml.IsLocalName(a.Name.Local) && !repeated {
 			e.Attr = append(e.Attr, a)
 		} else {
 			valid = false
@@ -378,14 +377,25 @@ func (r *Reader) element(t xml.StartElement) (*Element, error) {
 	return e, nil
 }
 
-// isName reports whether other XML parsers accept s, which encoding/xml has
-// read as a name or as the part of a name after its prefix.
-func isName(s string) bool {
-	if s[0] >= utf8.RuneSelf { // rare
-		_, err := xml.NewDecoder(strings.NewReader("<" + s + "/>")).RawToken()
-		return err == nil && !strings.Contains(s, ":")
+// countAttrs returns the number of attributes that count towards maxAttr.
+// Append can add a declaration for each attribute, and a client can return such
+// a tag. So declarations count only before the login, and in a stream's header,
+// whose declarations stay in memory.
+func (r *Reader) countAttrs(t xml.StartElement) int {
+	count := len(t.Attr)
+	if r.maxSize < maxBytes || t.Name.Space == NSStream {
+		return count
 	}
-	return (s[0] == '_' || 'a' <= s[0]|0x20 && s[0]|0x20 <= 'z') && !strings.Contains(s, ":")
+	for _, a := range t.Attr {
+		if isDeclaration(a) {
+			count--
+		}
+	}
+	return count
+}
+
+func isDeclaration(a xml.Attr) bool {
+	return a.Name.Space == "xmlns" || a.Name == xml.Name{Local: "xmlns"}
 }
 
 // isNamespace reports whether other XML parsers accept s as a namespace
