@@ -53,16 +53,18 @@ var errNotStarted = errors.New("ownapp: the Devices were not created by Start")
 func (d *Devices) isStarted() bool { return d != nil && d.host != nil }
 
 // Register replaces the tokens of an account's device. Unless
-// Config.SharedTokens is set, it also removes t.Token from all other accounts.
-// If t.Token is new, a notification that waits for the old token is dropped.
+// Config.SharedTokens is set, it also removes t.Token from all other accounts,
+// under each Service of its Firebase project. If t.Token is new, a notification
+// that waits for the old token is dropped.
 //
 // Once Register has returned, and while the account has t.Token, the other
 // accounts begin no notification for that token, even at another Host or
 // process. To ensure that, each Host reads the Store before it notifies an app.
 // That read can overlap the Engine's calls for the account. If it fails, or
 // takes more than 100 milliseconds, the Host sends the notification without the
-// check. The Host can also skip the check while earlier reads are overdue, or
-// if the server's Vetoer panics or reaches its time limit.
+// check. A burst on a busy database can cause that too. The Host can also skip
+// the check while earlier reads are overdue, or if the server's Vetoer panics
+// or reaches its time limit.
 //
 // Register continues if ctx ends, so that a lost connection leaves no change
 // half done. It gives up if one of its steps takes 30 seconds. After any error
@@ -145,7 +147,7 @@ func (d *Devices) register(ctx context.Context, user login, t Tokens, confirm co
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	turn := d.turns.take(subject{account: user.account}, subject{token: t.key()})
+	turn := d.turns.take(subject{account: user.account}, subject{token: t.Token})
 	defer d.turns.end(turn)
 	if err := turn.wait(ctx); err != nil {
 		return err
@@ -170,7 +172,10 @@ func (d *Devices) register(ctx context.Context, user login, t Tokens, confirm co
 	// Other accounts come last. Otherwise two processes could both miss the
 	// account that the other one is about to add. They lose the token even if
 	// the Store has failed, because the phone has a new user in any case.
-	return errors.Join(err, d.removeFromOthers(ctx, user.account, t.key()))
+	for _, key := range d.publisher.aliases(t.key()) {
+		err = errors.Join(err, d.removeFromOthers(ctx, user.account, key))
+	}
+	return err
 }
 
 // enable registers t. Host.SignOut may have come just before, so enable removes

@@ -49,7 +49,7 @@ func ExampleStart() {
 		if message, ok := m.Body["message"].(map[string]any); ok {
 			message["data"].(map[string]any)["channel"] = m.Item["kind"]
 		}
-		// FlutterFire and React Native Firebase ignore a tap on an alert
+		// FlutterFire and React Native Firebase ignore a push or a tap
 		// without this field, which only FCM adds. See the method
 		// didReceiveNotificationResponse in FLTFirebaseMessagingPlugin.m and in
 		// RNFBMessaging+UNUserNotificationCenter.m.

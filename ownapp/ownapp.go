@@ -103,7 +103,8 @@ type App struct {
 	//	https://api.push.apple.com
 	//	https://api.sandbox.push.apple.com
 	//
-	// PROJECT is the ID of your Firebase project.
+	// PROJECT is the ID of your Firebase project. Give all Apps of a project
+	// the same URL, because that shows which Apps can have the same token.
 	URL string
 	// BundleID is the bundle ID of an iOS app, such as com.example.chat. It is
 	// required for iOS at both vendors, and must be empty for Android.
@@ -216,7 +217,7 @@ func Start[E interface {
 	h.owner = ownerCheck{
 		store:   cfg.Store,
 		holders: own.Holders,
-		serves:  p.serves,
+		own:     p,
 		calls:   hostcall.New("Store.List or ownapp.Config.Holders", cfg.Logger),
 	}
 	cfg.Publisher = h

@@ -31,8 +31,9 @@ const ownerReadTimeout = time.Second
 type ownerCheck struct {
 	store   push.Store                                        // nil in a cluster
 	holders func(context.Context, push.Key) ([]string, error) // nil with SharedTokens
-	serves  func(service string) bool
+	own     *publisher
 	calls   *hostcall.Func
+	stall   stallGuard
 }
 
 // isTaken reports whether a token may have passed from account to another.
@@ -58,18 +59,26 @@ func (c *ownerCheck) isTaken(ctx context.Context, account string, token push.Key
 }
 
 // ask calls read. It returns false without a call while a read for the account
-// is overdue, or while too many other reads are.
+// is overdue, while too many other reads are, and mostly during a stall.
 func (c *ownerCheck) ask(account string, token push.Key) bool {
-	read := func(context.Context) (bool, error) { return c.read(account, token) }
+	read := func(context.Context) (bool, error) {
+		if !c.stall.admit() {
+			return false, nil
+		}
+		deadline := time.Now().Add(ownerReadTimeout)
+		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+		defer cancel()
+		taken, err := c.read(ctx, account, token)
+		c.stall.record(err != nil && time.Until(deadline) <= 0)
+		return taken, err
+	}
 	// With a time limit of zero, Ask waits only for hostcall.Grace.
 	taken, err := hostcall.Ask(context.Background(), c.calls, account, 0, read)
 	return err == nil && taken
 }
 
 // read makes the reads for isTaken.
-func (c *ownerCheck) read(account string, token push.Key) (taken bool, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), ownerReadTimeout)
-	defer cancel()
+func (c *ownerCheck) read(ctx context.Context, account string, token push.Key) (bool, error) {
 	// Holders alone proves nothing, because it may return too many accounts.
 	all, err := c.store.List(hostcall.Uncached(ctx), account)
 	if err != nil {
@@ -78,15 +87,19 @@ func (c *ownerCheck) read(account string, token push.Key) (taken bool, err error
 	if slices.ContainsFunc(all, func(r push.Registration) bool { return r.Key == token }) {
 		return false, nil
 	}
-	holders, err := c.holders(ctx, token)
-	if err != nil {
-		return false, err
-	}
-	if len(holders) == 0 {
-		// A token that was only replaced can still reach the right phone.
-		isOfApp := func(r push.Registration) bool { return c.serves(r.Service) }
-		return !slices.ContainsFunc(all, isOfApp), nil
-	}
 	isOther := func(holder string) bool { return addr.Spelled(addr.Bare(holder)) != account }
-	return slices.ContainsFunc(holders, isOther), nil
+	isHeld := false
+	for _, key := range c.own.aliases(token) {
+		holders, err := c.holders(ctx, key)
+		if err != nil {
+			return false, err
+		}
+		if slices.ContainsFunc(holders, isOther) {
+			return true, nil
+		}
+		isHeld = isHeld || len(holders) > 0
+	}
+	// A token that was only replaced can still reach the right phone.
+	isOfApp := func(r push.Registration) bool { return c.own.serves(r.Service) }
+	return !isHeld && !slices.ContainsFunc(all, isOfApp), nil
 }

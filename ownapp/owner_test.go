@@ -178,3 +178,55 @@ func TestAbandonedReadEndsAfterASecond(t *testing.T) {
 		assert.True(t, hasEnded.Load())
 	}, store.wrap)
 }
+
+const serviceUpdated = "updated.example.com"
+
+// withUpdatedApp adds a second Service for the project at FCM.
+func withUpdatedApp(s *setup) {
+	app := s.own.FCM[0]
+	app.Service = serviceUpdated
+	app.BundleID = "com.example.chat"
+	s.own.FCM = append(s.own.FCM, app)
+}
+
+// Juliet keeps her iPhone, so the tablet's token could be one that she has only
+// replaced.
+func TestNextUserWithAnotherServiceGetsNothing(t *testing.T) {
+	withJulietInMemory(t, func(t *testing.T, w *world) {
+		tokens := Tokens{Service: serviceFCM, Token: tabletToken}
+		require.NoError(t, w.devices.Register(t.Context(), juliet, "tablet", tokens))
+
+		s := newSetup(w.vendors, &w.store)
+		s.cfg.Host = "example.org"
+		withUpdatedApp(&s)
+		host, _, devices, err := Start(s.own, s.cfg, push.New)
+		require.NoError(t, err)
+		tokens.Service = serviceUpdated
+		require.NoError(t, devices.Register(t.Context(), tybalt, "tablet", tokens))
+		require.NoError(t, host.Close(t.Context()))
+
+		w.receive(romeo, textHi)
+		w.expect(time.Minute, "aa01 text romeo@example.net")
+	}, withUpdatedApp)
+}
+
+func TestOverlappingServicesLeaveTokenWithLastUser(t *testing.T) {
+	slowHolders := func(s *setup) {
+		holders := s.own.Holders
+		s.own.Holders = func(ctx context.Context, k push.Key) ([]string, error) {
+			time.Sleep(time.Second)
+			return holders(ctx, k)
+		}
+	}
+	inWorld(t, func(t *testing.T, w *world) {
+		register := func(account, service string) {
+			tokens := Tokens{Service: service, Token: tabletToken}
+			assert.NoError(t, w.devices.Register(t.Context(), account, "tablet", tokens))
+		}
+		go register("paris@example.com", serviceUpdated)
+		time.Sleep(time.Second / 2)
+		register(juliet, serviceFCM)
+		w.receive(romeo, textHi)
+		w.one(time.Minute)
+	}, withUpdatedApp, slowHolders)
+}

@@ -35,6 +35,29 @@ const maxTokenBytes = push.MaxNodeBytes // several times the length of today's t
 // key returns the key of the registration for t.
 func (t Tokens) key() push.Key { return push.Key{Service: t.Service, Node: t.Token} }
 
+// aliases returns token, and then its keys at the other Apps through which it
+// reaches the same phone. An update of an app can change the Service that the
+// app sends with its token.
+func (p *publisher) aliases(token push.Key) []push.Key {
+	own := p.apps[token.Service]
+	keys := []push.Key{token}
+	for _, a := range p.apps {
+		if a != own && a.sharesTokensWith(own) {
+			keys = append(keys, push.Key{Service: a.Service, Node: token.Node})
+		}
+	}
+	return keys
+}
+
+// sharesTokensWith reports whether a token works at both apps. A token of FCM
+// belongs to a project, and one of Apple to a bundle in an environment.
+func (a *app) sharesTokensWith(other *app) bool {
+	if a.isApple != other.isApple || a.URL != other.URL {
+		return false
+	}
+	return !a.isApple || a.BundleID == other.BundleID
+}
+
 // options returns the publish options of the registration for t.
 func (t Tokens) options() []push.Field {
 	if t.VoIP == "" {

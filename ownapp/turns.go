@@ -5,8 +5,6 @@ import (
 	"errors"
 	"slices"
 	"sync"
-
-	"github.com/xmpp-push/push"
 )
 
 // This file keeps overlapping changes in order.
@@ -14,7 +12,7 @@ import (
 // A subject is either an account or a token.
 type subject struct {
 	account string
-	token   push.Key
+	token   string
 }
 
 // turns lets the changes of each subject run one at a time, in the order of
