@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"strings"
 	"sync"
@@ -366,8 +367,9 @@ func TestLongestKey(t *testing.T) {
 		r := registration(account(0), "", 0)
 		// Use text that cannot be compressed, because PostgreSQL compresses
 		// long keys.
-		for i := 0; len(r.Account)+len(r.Service)+len(r.Node) < sqlstore.MaxKey; i++ {
-			r.Node += string(rune('!' + (i*i*7919+i*31)%90))
+		random := rand.New(rand.NewPCG(1, 2))
+		for len(r.Account)+len(r.Service)+len(r.Node) < sqlstore.MaxKey {
+			r.Node += string(rune('!' + random.IntN(90)))
 		}
 		mustEnable(t, s, r, 5)
 		if rs := mustList(t, s, r.Account); len(rs) != 1 || rs[0].Node != r.Node {
