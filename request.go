@@ -194,7 +194,7 @@ func (q *Request) checkIQ(typ string, payloads int) *stanza.Error {
 		return newRefusal(stanza.Cancel, stanza.NotAllowed,
 			"a request to enable or disable push must have the type set")
 	case payloads > 1:
-		return badRequest("an IQ has one payload")
+		return badRequest("an IQ must have only one child element")
 	}
 	return nil
 }
@@ -253,7 +253,8 @@ func checkNode(p *enable.Payload) *stanza.Error {
 	case stanzaxml.CheckText(p.Node) != nil:
 		return badRequest("node is not text")
 	case !p.Push2 && strings.HasPrefix(p.Node, Push2Node):
-		return newRefusal(stanza.Modify, stanza.NotAcceptable, "node begins with "+Push2Node)
+		text := "node must not begin with " + Push2Node
+		return newRefusal(stanza.Modify, stanza.NotAcceptable, text)
 	}
 	return nil
 }

@@ -249,7 +249,7 @@ var requests = []struct {
 	}, {
 		name:  "two payloads",
 		iq:    set(enableNS + `jid='push.example.net'/>` + enableNS + `jid='push.example.net'/>`),
-		reply: refusal("modify", "bad-request", "an IQ has one payload"),
+		reply: refusal("modify", "bad-request", "an IQ must have only one child element"),
 	}, {
 		name:  "two forms",
 		iq:    set(enableNS + `jid='push.example.net'>` + formNS + `/>` + formNS + `/></enable>`),
