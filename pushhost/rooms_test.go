@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -434,6 +435,58 @@ func TestNicknamesAreAddedToTheHook(t *testing.T) {
 		w.Raise(push.Ping{Account: juliet})
 		w.want("phone silently")
 	})
+}
+
+// A line reaches the open app, and a reaction to it comes while the phone
+// sleeps. The reaction alerts if the line is hers, whatever hooks there are.
+func TestReactionToOwnLine(t *testing.T) {
+	var calls atomic.Int32
+	counted := chatsFunc(func(string) push.ChatInfo {
+		calls.Add(1)
+		return push.ChatInfo{}
+	})
+	configs := map[string]push.Config{
+		"no hook": {}, "Chats": {Chats: counted}, "Contacts": {Contacts: noStrangers{}},
+	}
+	hers := occupantID("o1")
+	alerts := []string{"phone"}
+	for name, c := range map[string]struct {
+		inPresence, nick, inLine string
+		want                     []string
+	}{
+		"her nickname":        {nick: "jule", want: alerts},
+		"her ID":              {inPresence: hers, nick: "capulet", inLine: hers, want: alerts},
+		"line without ID":     {inPresence: hers, nick: "jule", want: alerts},
+		"presence without ID": {nick: "jule", inLine: hers, want: alerts},
+		"another nickname":    {nick: "nurse"},
+		"another ID":          {inPresence: hers, nick: "jule", inLine: occupantID("o2")},
+	} {
+		for hook, cfg := range configs {
+			t.Run(name+"/"+hook, func(t *testing.T) {
+				calls.Store(0)
+				cfg.Policy.AlertReactions = true
+				inWorld(t, cfg, func(w *world) {
+					phone := w.phone("phone")
+					phone.ToClient(selfPresence(room+"/jule", "", c.inPresence))
+					line := withChild(said(c.nick, "1", "Look"), c.inLine)
+					line = pushhost.AddStanzaID(line, room, "g1")
+					w.Message(juliet, "", line)
+					phone.ToClient(line)
+					phone.FromClient(ack(2))
+					phone.Disconnected()
+					w.want()
+					require.Zero(w, calls.Load(), "a line that notifies nobody needs no hook")
+
+					reaction := el(`<message type="groupchat" from="%s/romeo">`+
+						`<reactions xmlns="urn:xmpp:reactions:0" id="g1"><reaction>+</reaction>`+
+						`</reactions></message>`, room)
+					w.Message(juliet, "", reaction)
+					phone.ToClient(reaction)
+					w.want(c.want...)
+				})
+			})
+		}
+	}
 }
 
 // The Engine must not guess that a connected laptop has the account's name in
