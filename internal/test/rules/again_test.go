@@ -18,10 +18,11 @@ import (
 // decideAgain is a hook for play that adds the checks of story.again.
 func decideAgain(s *story) { s.sim.before = s.again }
 
-// again decides each event of a scenario twice more, with accounts that are
-// restored from a snapshot. The first one gets the host's answers that the
+// again decides each event of a scenario three more times, with accounts that
+// are restored from a snapshot. The first one gets the host's answers that the
 // Decision contains, as in a replay. The second one gets all information of the
-// host in advance. Both must give the same result.
+// host in advance. The third one also learns of an unrelated chat, so it cannot
+// skip chatRules. All must give the same result.
 func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 	if !a.Loaded() {
 		return func(*Decision) {}
@@ -70,24 +71,53 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 			f.Chats = append(f.Chats, c)
 		}
 		decide(f, "replay with all information of the host", d)
+		f.Chats = append(f.Chats, ChatAnswer{Chat: "unrelated.invalid", Stanza: -1})
+		decide(f, "a rule that depends on the chat was skipped; "+
+			"add its condition to chatMatters in rules_input.go", d)
 	}
 }
 
-// TestSnapshotsAreWhole plays the restarts of the scenarios on Accounts, which
-// then keep their sessions, as in a cluster. That must change nothing, except
-// that a snapshot has neither the host's answers nor the texts of messages.
+// notInSnapshots contains the scenarios that depend on state which a snapshot
+// omits on purpose. They are restored only at their own restarts.
+var notInSnapshots = map[string]string{
+	"filter-unknown":     "a cached answer of the host",
+	"read-own-nick":      "a cached answer of the host",
+	"settings":           "a cached answer of the host",
+	"pace-service-limit": "the time of a finished publish",
+}
+
+// TestSnapshotsAreWhole plays the scenarios on Accounts that are restored from
+// a snapshot before each event. They keep their sessions, as in a cluster. That
+// must change nothing, except that a snapshot has neither the host's answers
+// nor the texts of messages.
 func TestSnapshotsAreWhole(t *testing.T) {
 	testenv.Slow(t)
-	differs := regexp.MustCompile(`.*asked about .*\n|.* (restart|later)\n|"message":"[^"]*"`)
-	results := func(t *testing.T, text string) []string {
-		return strings.Split(differs.ReplaceAllString(play(t, text, nil), ""), "\n")
+	differs := regexp.MustCompile(`(?m)^ .*asked about .*|"message":"[^"]*"`)
+	results := func(t *testing.T, text string, hooks ...func(*story)) []action {
+		return actionsOf(differs.ReplaceAllString(play(t, text, nil, hooks...), ""))
 	}
 	for name, text := range scenarios(t) {
-		if restarts.MatchString(text) {
-			t.Run(name, func(t *testing.T) {
-				without := strings.ReplaceAll(text, " restart\n", " later\n")
-				compare(t, results(t, without), results(t, text))
+		t.Run(name, func(t *testing.T) {
+			want := results(t, strings.ReplaceAll(text, " restart\n", " later\n"))
+			got := results(t, text, func(s *story) {
+				if notInSnapshots[name] == "" {
+					s.server = restoringServer{accountServer: s.server.(accountServer)}
+				}
 			})
-		}
+			if diff := differentAction(want, got); diff != "" {
+				t.Fatal("a snapshot loses state. Add a section for the new field to " +
+					"account_snapshot.go, or the scenario to notInSnapshots; " + diff)
+			}
+		})
 	}
+}
+
+// restoringServer restores an account from a snapshot before each event.
+type restoringServer struct{ accountServer }
+
+func (s restoringServer) event(ev Event) {
+	if a := s.sim.account(ev.Subject().Account); a.Loaded() {
+		s.sim.restart(s.t, a)
+	}
+	s.sim.event(ev)
 }

@@ -103,31 +103,42 @@ func (s *engineServer) play(text string) engineResult {
 
 // difference describes the first difference from want, or returns "".
 func (r engineResult) difference(want string) string {
-	return firstDifference(r.lines(want), r.lines(r.text))
+	return differentAction(r.actions(want), r.actions(r.text))
+}
+
+// blame is like difference, but also says where to look for the fault. The core
+// must agree with want.
+func (r engineResult) blame(want string) string {
+	diff := r.difference(want)
+	if diff == "" {
+		return ""
+	}
+	r.text = beforeRestart(r.text)
+	if r.difference(beforeRestart(want)) == "" {
+		return restartIsWrong + diff
+	}
+	return engineIsWrong + diff
 }
 
 // binding matches a result that says which registration a session has.
 var binding = regexp.MustCompile(`^ .* (bound to \S+ \||unbound from |\| device logged in )`)
 
-// lines returns the lines of a scenario for a comparison. It sorts the results
-// of each action, because an Engine publishes from several goroutines.
+// actions returns the actions of a scenario for a comparison. It sorts their
+// results, because an Engine publishes from several goroutines.
 //
 // An Engine reads the registrations only when a stanza needs them, and reports
-// the bindings of earlier sessions then. In that case lines omits the bindings.
-// The verdicts still show them.
-func (r engineResult) lines(text string) []string {
-	lines := strings.Split(text, "\n")
-	if r.bindsLate {
-		lines = slices.DeleteFunc(lines, binding.MatchString)
-	}
-	first := 0
-	for i, line := range lines {
-		if !strings.HasPrefix(line, " ") {
-			slices.Sort(lines[first:i])
-			first = i + 1
+// the bindings of earlier sessions then. In that case the results omit the
+// bindings. The verdicts still show them.
+func (r engineResult) actions(text string) []action {
+	list := actionsOf(text)
+	for i := range list {
+		a := &list[i]
+		if r.bindsLate {
+			a.results = slices.DeleteFunc(a.results, binding.MatchString)
 		}
+		slices.Sort(a.results)
 	}
-	return lines
+	return list
 }
 
 func (s *engineServer) begin() {

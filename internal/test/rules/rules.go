@@ -3,7 +3,8 @@
 // changed. The comment of TestRules describes the syntax of a scenario.
 //
 // Each scenario is played twice: on an Engine, as a single server runs the
-// rules, and on Accounts, as a cluster does.
+// rules, and on Accounts, as a cluster does. A scenario that is marked "alone"
+// is played only on Accounts.
 package rules
 
 import (
@@ -15,8 +16,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/textfile"
 )
 
 // Check plays each scenario of the folder dir as a subtest.
@@ -34,11 +38,41 @@ func scenariosIn(t *testing.T, dir string) map[string]string {
 	require.NotEmpty(t, files)
 	all := map[string]string{}
 	for _, file := range files {
-		text, err := os.ReadFile(file)
+		name := strings.TrimSuffix(filepath.Base(file), ".txt")
+		if strings.HasPrefix(name, ".") { // such as an editor's lock file
+			continue
+		}
+		data, err := os.ReadFile(file)
 		require.NoError(t, err)
-		all[strings.TrimSuffix(filepath.Base(file), ".txt")] = string(text)
+		data = textfile.UTF8(data)
+		require.True(t, utf8.Valid(data), "save %s as UTF-8", file)
+		all[name] = tidy(string(data))
 	}
 	return all
+}
+
+// indent begins each line that is a result.
+const indent = "       "
+
+// input matches a comment, an action or a setting. An editor may have indented
+// such a line like the result above it.
+var input = regexp.MustCompile(
+	`^(#|(\d[\d.hms]*[hms]|policy|stanza|stored|alone|storeless|show|unread|wishes|chat)( |$))`)
+
+// tidy returns a scenario with the line ends and the indentation that a story
+// prints.
+func tidy(text string) string {
+	text = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\t", " ").Replace(text)
+	var out strings.Builder
+	for line := range strings.Lines(text) {
+		content := strings.TrimSpace(line)
+		isIndented := !strings.HasPrefix(line, content)
+		if isIndented && !input.MatchString(content) {
+			out.WriteString(indent)
+		}
+		out.WriteString(content + "\n")
+	}
+	return out.String()
 }
 
 var (
@@ -51,34 +85,78 @@ var (
 // check fails unless a scenario has the results that its text contains. The
 // hooks are for play.
 func check(t *testing.T, text string, hooks ...func(*story)) {
-	got := play(t, text, nil, hooks...)
-	if !alone.MatchString(text) {
-		if diff := playOnEngine(t, text).difference(text); diff != "" {
-			t.Fatal("on an Engine, " + diff)
-		}
-		// Only an Engine sends what is pending before a restart.
-		text = restarts.Split(text, 2)[0]
-		got = restarts.Split(got, 2)[0]
+	if diff := coreDifference(text, play(t, text, nil, hooks...)); diff != "" {
+		t.Fatal(coreIsWrong + diff)
 	}
-	if diff := firstDifference(strings.Split(text, "\n"), strings.Split(got, "\n")); diff != "" {
-		t.Fatal("on Accounts without an Engine, " + diff)
+	if alone.MatchString(text) {
+		return
+	}
+	if diff := playOnEngine(t, text).blame(text); diff != "" {
+		t.Fatal(diff)
 	}
 }
 
-// firstDifference describes the first different line, or returns "".
-func firstDifference(want, got []string) string {
-	for i := range max(len(want), len(got)) {
-		line := func(lines []string) string {
-			if i < len(lines) {
-				return lines[i]
-			}
-			return "(the end)"
+// These texts begin the message of a failed scenario.
+const (
+	coreIsWrong = "the core is wrong, or the scenario needs .ci/rules -update; "
+
+	engineIsWrong = "the Engine is wrong, because the core alone gives the wanted results. " +
+		"If a rule lacks a fact, see subjectAndNeeds in events.go and Account.Asks; "
+
+	restartIsWrong = "the results differ only after a restart, where the core alone is not " +
+		"compared. See engine_keep.go and account_snapshot.go, or run .ci/rules -update; "
+)
+
+// beforeRestart returns the part of a scenario in which Accounts and an Engine
+// must agree. Only an Engine sends what is pending before a restart.
+func beforeRestart(text string) string { return restarts.Split(text, 2)[0] }
+
+// coreDifference compares a scenario with the results of Accounts.
+func coreDifference(want, got string) string {
+	if !alone.MatchString(want) {
+		want = beforeRestart(want)
+		got = beforeRestart(got)
+	}
+	return differentAction(actionsOf(want), actionsOf(got))
+}
+
+// An action is a line of a scenario that begins with a time.
+type action struct {
+	number  int // of the line, from 1
+	line    string
+	results []string
+}
+
+// actionsOf returns the actions of a scenario. The first one stands for the
+// start, which should have no results.
+func actionsOf(text string) []action {
+	list := []action{{number: 1, line: "(before the first action)"}}
+	for i, line := range strings.Split(text, "\n") {
+		if strings.HasPrefix(line, " ") {
+			last := &list[len(list)-1]
+			last.results = append(last.results, line)
+		} else if line != "" && timed(line) {
+			list = append(list, action{number: i + 1, line: line})
 		}
-		if line(want) != line(got) {
-			before := strings.Join(want[max(i-4, 0):min(i, len(want))], "\n")
-			return fmt.Sprintf("near line %d, after\n%s\nwant\n%s\ngot\n%s",
-				i+1, before, line(want), line(got))
+	}
+	return list
+}
+
+// String returns the action with its results, as a scenario has it.
+func (a action) String() string {
+	return strings.Join(append([]string{a.line}, a.results...), "\n")
+}
+
+// differentAction shows the first action whose results differ between two runs
+// of a scenario, or returns "".
+func differentAction(want, got []action) string {
+	for i := range min(len(want), len(got)) {
+		if !slices.Equal(want[i].results, got[i].results) {
+			return fmt.Sprintf("at line %d, want\n%v\ngot\n%v", want[i].number, want[i], got[i])
 		}
+	}
+	if len(want) != len(got) {
+		return fmt.Sprintf("want %d actions, got %d", len(want)-1, len(got)-1)
 	}
 	return ""
 }

@@ -111,8 +111,8 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// updated returns a scenario with its present results. If an Engine and the
-// Accounts disagree, these are the results of the Engine.
+// updated returns a scenario with its present results. It fails if an Engine
+// and the Accounts disagree.
 func updated(t *testing.T, text string, hooks ...func(*story)) string {
 	ofAccounts := play(t, text, nil, hooks...)
 	if alone.MatchString(text) {
@@ -121,7 +121,7 @@ func updated(t *testing.T, text string, hooks ...func(*story)) string {
 	ofEngine := playOnEngine(t, text)
 	// The order of the Engine's results varies, so prefer an order that exists.
 	for _, source := range []string{text, ofEngine.text} {
-		ordered := restarts.Split(ofAccounts, 2)[0]
+		ordered := beforeRestart(ofAccounts)
 		if at := restarts.FindStringIndex(source); at != nil {
 			ordered += source[at[0]:]
 		}
@@ -129,7 +129,46 @@ func updated(t *testing.T, text string, hooks ...func(*story)) string {
 			return ordered
 		}
 	}
-	return ofEngine.text
+	t.Fatal(ofEngine.blame(ofAccounts))
+	return ""
+}
+
+// shortScenario is the sample for the tests of the scenarios' own tools.
+const shortScenario = `# A comment.
+stored n1
+
+0s offline msg1
+       n1 yes important msg1 | offline: message stored offline
+       publish to n1: important 1 of 1, "New Message!"
+5s restart
+9s later
+`
+
+func TestScenarioAsEditorsSaveIt(t *testing.T) {
+	for name, text := range map[string]string{
+		"CRLF":            strings.ReplaceAll(shortScenario, "\n", "\r\n"),
+		"CR":              strings.ReplaceAll(shortScenario, "\n", "\r"),
+		"trailing spaces": strings.ReplaceAll(shortScenario, "\n", " \t\n"),
+		"tabs":            strings.NewReplacer(indent, "\t", "5s ", "5s\t").Replace(shortScenario),
+		"indented input":  " " + strings.Replace(shortScenario, "\n", "\n  ", 7),
+		"no last newline": strings.TrimSpace(shortScenario),
+		"byte-order mark": "\ufeff" + shortScenario,
+	} {
+		dir := t.TempDir()
+		require.NoError(t, os.WriteFile(dir+"/a.txt", []byte(text), 0o600))
+		require.NoError(t, os.WriteFile(dir+"/.#a.txt", nil, 0o600))
+		assert.Equal(t, map[string]string{"a": shortScenario}, scenariosIn(t, dir), name)
+	}
+}
+
+func TestMessageOfFailedScenario(t *testing.T) {
+	const action = "0s offline msg1\n" + indent + "n1 yes"
+	silent := regexp.MustCompile(`.*publish.*\n`).ReplaceAllString(shortScenario, "")
+	diff := coreDifference(shortScenario, silent)
+	assert.Regexp(t, "^at line 4, want\n"+action+".*\n +publish.*\ngot\n"+action+".*$", diff)
+	assert.Equal(t, engineIsWrong+diff, engineResult{text: silent}.blame(shortScenario))
+	late := engineResult{text: shortScenario + indent + "idle\n"}
+	assert.Contains(t, late.blame(shortScenario), restartIsWrong+"at line 8")
 }
 
 // notInStories contains the rules and reasons that an Account never returns for
