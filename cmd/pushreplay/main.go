@@ -169,10 +169,13 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 		}
 	})
 	read := trace.NewReader(src)
+	lacksPublishes := false
 	err = eachRecord(read, o.progress, func(rec *trace.Record) error {
 		show.startRecord(rec)
 		if rec.Config == nil {
 			r.Advance(rec.Time())
+		} else if rec.Config.Replies != "recorded" {
+			lacksPublishes = true
 		}
 		pending = nil
 		switch {
@@ -189,7 +192,13 @@ func replay(src io.Reader, stdout, stderr io.Writer, o options) (status int, err
 		return 2, err // not a recording
 	}
 	middle, cut := read.Missing()
-	view.end(middle+cut, r.Differences())
+	view.end(comparison{
+		differences:    r.Differences(),
+		incomparable:   r.Incomparable(),
+		missing:        middle + cut,
+		stopped:        err != nil,
+		lacksPublishes: lacksPublishes,
+	})
 	reportMissing(read, stderr)
 	reportIncomparable(r, stderr)
 	if o.since.isSet && o.until.isSet && o.until.ms <= o.since.ms {
@@ -249,7 +258,8 @@ func reportMissing(read *trace.Reader, stderr io.Writer) {
 func reportIncomparable(r *trace.Replay, stderr io.Writer) {
 	if n := r.Incomparable(); n > 0 {
 		warnf(stderr, "%s not compared with what was recorded: "+
-			"a notification was waiting when the recording began", are(n, "account"))
+			"a notification was waiting when the recording began, or is older than a restart; "+
+			"what is shown for such an account can be incomplete", are(n, "account"))
 	}
 }
 
@@ -259,13 +269,21 @@ type view interface {
 	record(rec *trace.Record)
 	// line is called with each result of the replay.
 	line(l *trace.Line)
-	// end is called once, with the numbers of missing lines and of differences
-	// in the whole trace.
-	end(missing, differences int)
+	// end is called once, after the last line.
+	end(c comparison)
+}
+
+// comparison is the result of comparing a replay with the whole trace.
+type comparison struct {
+	differences    int
+	incomparable   int  // accounts that were not compared
+	missing        int  // lines
+	stopped        bool // an error has ended the replay early
+	lacksPublishes bool // the trace has no publishes to compare
 }
 
 type jsonView struct{ enc *json.Encoder }
 
 func (v jsonView) record(*trace.Record) {}
 func (v jsonView) line(l *trace.Line)   { _ = v.enc.Encode(l) }
-func (v jsonView) end(int, int)         {}
+func (v jsonView) end(comparison)       {}

@@ -652,3 +652,17 @@ func TestControlCharacters(t *testing.T) {
 	assert.Contains(t, out, `é\u009b2J`)
 	assert.NotContains(t, out, "\u009b")
 }
+
+func TestSummaryClaimsOnlyWhatWasCompared(t *testing.T) {
+	const recording = `{"type":"config","host":"example.com","replies":"recorded"}
+{"at":1,"type":"session-open","session":"s1","jid":"juliet@example.com/a","decided":[]}
+`
+	for want, text := range map[string]string{
+		"Everything is decided and sent":      recording,
+		"before the line that cannot be used": recording + `{"at":2,"type":"offline"}` + "\n",
+		"What is sent was not compared":       strings.Replace(recording, "recorded", "trace", 1),
+	} {
+		_, out, stderr := command(t, text, "-summary")
+		assert.Contains(t, out, want, stderr)
+	}
+}

@@ -38,7 +38,8 @@ type replayedTrace struct {
 	history *pushhttp.History
 	pages   *pushhttp.Handler
 	host    string // the server's domain
-	// differences is nil if the trace does not contain decisions.
+	// If differences is empty and not nil, the pages say that all decisions are
+	// the same as the recorded ones.
 	differences []pushhttp.Difference
 	lastTime    time.Time // time of the last event
 }
@@ -82,7 +83,10 @@ func readAll(src io.Reader, o options, stderr io.Writer) (*replayedTrace, error)
 	if n := w.replay.Differences(); n > 0 {
 		warnf(stderr, "this version makes a different decision than recorded in %s; "+
 			"the pages show the decisions of this version "+
-			"(pushreplay -trouble lists the differences)", words.Plural(n, "place"))
+			"(pushreplay -trouble lists the differences); a restart can cause them too",
+			words.Plural(n, "place"))
+	} else if w.replay.Incomparable() > 0 {
+		w.differences = nil
 	}
 	w.pages, err = pushhttp.New(pushhttp.Config{
 		Engine: w, History: w.history, LoopbackDevelopment: true, ReadOnly: true,

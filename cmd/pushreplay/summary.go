@@ -96,7 +96,7 @@ func (s *summary) line(l *trace.Line) {
 	}
 }
 
-func (v *textView) end(missing, differences int) {
+func (v *textView) end(result comparison) {
 	s := &v.sum
 	w, c := v.w, v.c
 	title := "Summary"
@@ -117,13 +117,21 @@ func (v *textView) end(missing, differences int) {
 	table(w, c.paint(c.yellow, "⌫ dropped, by reason"), s.drops)
 	table(w, c.paint(c.red, "← replies that were no success"), s.failures)
 	switch {
-	case differences > 0:
+	case result.differences > 0:
 		fmt.Fprintf(w, "\n  %s≠ %s from what was recorded%s\n", c.red,
-			words.Plural(differences, "difference"), c.off)
-	case s.recorded && missing > 0:
+			words.Plural(result.differences, "difference"), c.off)
+	case result.incomparable > 0:
+		fmt.Fprintf(w, "\n  No difference was found, but %s not compared.\n",
+			are(result.incomparable, "account"))
+	case !s.recorded:
+	case result.stopped:
+		fmt.Fprintf(w, "\n  No difference was found before the line that cannot be used.\n")
+	case result.lacksPublishes:
+		fmt.Fprintf(w, "\n  No decision differs. What is sent was not compared.\n")
+	case result.missing > 0:
 		fmt.Fprintf(w, "\n  What is there is decided and sent as it was recorded; %s missing.\n",
-			are(missing, "line"))
-	case s.recorded:
+			are(result.missing, "line"))
+	default:
 		fmt.Fprintf(w, "\n  Everything is decided and sent as it was recorded.\n")
 	}
 	v.compare()
