@@ -98,7 +98,7 @@ func (a *Account) pruneDelivered(now time.Time) {
 // unacknowledged, or store it offline.
 func (a *Account) mayHaveQueued(now time.Time) bool {
 	for _, s := range a.sessions {
-		if !s.queueIsEmpty {
+		if s.queue != queueEmpty {
 			return true
 		}
 	}

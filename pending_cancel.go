@@ -48,7 +48,7 @@ func (a *Account) handleAcknowledged(e Acknowledged, d *Decision) {
 		}
 		r.acknowledge(s, hashes, &d.Effects)
 	}
-	s.noteTraffic()
+	s.noteAcknowledged()
 }
 
 // acknowledge records that the session s has received the stanzas with the

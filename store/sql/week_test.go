@@ -97,6 +97,7 @@ func playWeek(t *testing.T, n int) []agedAccount {
 		heap := testenv.Heap() - empty
 		t.Logf("day %d, for each account: %d bytes of heap, and %.1f writes of %d bytes in all",
 			i+1, heap/n, float64(writes.Swap(0))/float64(n), int(written.Swap(0))/n)
+		t.Logf("day %d: %d of %d accounts have a queue", i+1, countQueues(people), n)
 	}
 	end()
 	all.Wait()
@@ -124,6 +125,17 @@ func playWeek(t *testing.T, n int) []agedAccount {
 		aged[i].snapshot = snapshots[personName(i)]
 	}
 	return aged
+}
+
+// countQueues returns the number of phones with unacknowledged messages. After
+// a restart, they ring twice unless Close has stored their histories.
+func countQueues(people map[string]*person) (n int) {
+	for _, p := range people {
+		if len(p.phone.queue) > 0 {
+			n++
+		}
+	}
+	return n
 }
 
 func newAgedHost(t *testing.T, cfg push.Config) (*pushhost.Host, *push.Engine) {
@@ -234,7 +246,13 @@ func (s *agedServer) start(restore func(*agedAccount, *pushhost.Host)) {
 	s.down.Store(false)
 	began := time.Now()
 	store := s.database.open(s.t, nil)
-	host, engine := newAgedHost(s.t, push.Config{Store: store, Publisher: s, Keep: s.keep})
+	cfg := push.Config{Store: store, Publisher: s, Keep: s.keep}
+	if s.host == nil {
+		// The first start reads the snapshots of all copies, which can be far
+		// more than Close would have stored.
+		cfg.StoreTimeout = 10 * time.Minute
+	}
+	host, engine := newAgedHost(s.t, cfg)
 	s.host = host
 	s.host.Offline(callee, xmlf(`<message type="chat" from="romeo@example.net/a" to=%q>`+
 		`<propose xmlns="urn:xmpp:jingle-message:0" id="%d"/></message>`, callee, began.UnixNano()))
