@@ -32,7 +32,9 @@ func (r restart) record(t *testing.T) (recording string) {
 		st := push.Stanza{ID: id, From: "romeo@example.net", Class: push.ClassImportant}
 		return push.StanzaQueued{Session: s, Stanza: st}
 	}
-	after := []push.Event{push.SessionRestored{Session: s, Bound: k, IsBound: true, Hibernated: true}}
+	after := []push.Event{
+		push.SessionRestored{Session: s, Bound: k, IsBound: true, Hibernated: true},
+	}
 	for _, id := range r.queuedAfter {
 		after = append(after, queued(id))
 	}
