@@ -54,8 +54,8 @@ func (d *Devices) isStarted() bool { return d != nil && d.host != nil }
 
 // Register replaces the tokens of an account's device. Unless
 // Config.SharedTokens is set, it also removes t.Token from all other accounts,
-// under each Service of its Firebase project. If t.Token is new, a notification
-// that waits for the old token is dropped.
+// under each Service that Config has for its Firebase project. If t.Token is
+// new, a notification that waits for the old token is dropped.
 //
 // Once Register has returned, and while the account has t.Token, the other
 // accounts begin no notification for that token, even at another Host or
@@ -63,8 +63,8 @@ func (d *Devices) isStarted() bool { return d != nil && d.host != nil }
 // That read can overlap the Engine's calls for the account. If it fails, or
 // takes more than 100 milliseconds, the Host sends the notification without the
 // check. A burst on a busy database can cause that too. The Host can also skip
-// the check while earlier reads are overdue, or if the server's Vetoer panics
-// or reaches its time limit.
+// the check while earlier reads are overdue or keep timing out, or if the
+// server's Vetoer panics or reaches its time limit.
 //
 // Register continues if ctx ends, so that a lost connection leaves no change
 // half done. It gives up if one of its steps takes 30 seconds. After any error
@@ -173,7 +173,11 @@ func (d *Devices) register(ctx context.Context, user login, t Tokens, confirm co
 	// account that the other one is about to add. They lose the token even if
 	// the Store has failed, because the phone has a new user in any case.
 	for _, key := range d.publisher.aliases(t.key()) {
-		err = errors.Join(err, d.removeFromOthers(ctx, user.account, key))
+		removeErr := d.removeFromOthers(ctx, user.account, key)
+		err = errors.Join(err, removeErr)
+		if errors.Is(removeErr, context.DeadlineExceeded) {
+			break
+		}
 	}
 	return err
 }

@@ -61,10 +61,10 @@ func (c *ownerCheck) isTaken(ctx context.Context, account string, token push.Key
 // ask calls read. It returns false without a call while a read for the account
 // is overdue, while too many other reads are, and mostly during a stall.
 func (c *ownerCheck) ask(account string, token push.Key) bool {
+	if !c.stall.admit() {
+		return false
+	}
 	read := func(context.Context) (bool, error) {
-		if !c.stall.admit() {
-			return false, nil
-		}
 		deadline := time.Now().Add(ownerReadTimeout)
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
@@ -88,7 +88,7 @@ func (c *ownerCheck) read(ctx context.Context, account string, token push.Key) (
 		return false, nil
 	}
 	isOther := func(holder string) bool { return addr.Spelled(addr.Bare(holder)) != account }
-	isHeld := false
+	isOfApp := func(r push.Registration) bool { return c.own.serves(r.Service) }
 	for _, key := range c.own.aliases(token) {
 		holders, err := c.holders(ctx, key)
 		if err != nil {
@@ -97,9 +97,13 @@ func (c *ownerCheck) read(ctx context.Context, account string, token push.Key) (
 		if slices.ContainsFunc(holders, isOther) {
 			return true, nil
 		}
-		isHeld = isHeld || len(holders) > 0
+		if len(holders) == 0 && !slices.ContainsFunc(all, isOfApp) {
+			return true, nil
+		}
+		if len(holders) > 0 {
+			break // the account itself has the token
+		}
 	}
 	// A token that was only replaced can still reach the right phone.
-	isOfApp := func(r push.Registration) bool { return c.own.serves(r.Service) }
-	return !isHeld && !slices.ContainsFunc(all, isOfApp), nil
+	return false, nil
 }

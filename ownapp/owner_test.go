@@ -230,3 +230,20 @@ func TestOverlappingServicesLeaveTokenWithLastUser(t *testing.T) {
 		w.one(time.Minute)
 	}, withUpdatedApp, slowHolders)
 }
+
+func TestRegisterWaitsOnceForHangingHolders(t *testing.T) {
+	hangs := func(s *setup) {
+		s.own.Holders = func(ctx context.Context, k push.Key) ([]string, error) {
+			if k.Node == tabletToken {
+				<-ctx.Done()
+			}
+			return nil, ctx.Err()
+		}
+	}
+	inWorld(t, func(t *testing.T, w *world) {
+		start := time.Now()
+		tokens := Tokens{Service: serviceFCM, Token: tabletToken}
+		assert.Error(t, w.devices.Register(t.Context(), juliet, "tablet", tokens))
+		assert.Equal(t, stepTimeout, time.Since(start))
+	}, withUpdatedApp, hangs)
+}

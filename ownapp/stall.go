@@ -11,9 +11,14 @@ import (
 // that times out can cost a new login, because pgx closes the connection of a
 // canceled query (package pgconn, "Context Support").
 
-// stallTimeouts is the number of timeouts in a row that show a stall. Fewer can
-// come from dead connections to a healthy database.
-const stallTimeouts = 3
+const (
+	// stallTimeouts is the number of timeouts in a row that show a stall. Fewer
+	// can come from dead connections to a healthy database. If a pool has more
+	// of those, most checks are skipped until the probes have used them up.
+	stallTimeouts = 12
+	// stallMemory is how long a stall is assumed to last after a timeout.
+	stallMemory = 20 * time.Second
+)
 
 // A stallGuard admits one read per ownerReadTimeout while the Store is stalled.
 // That read is the probe.
@@ -22,6 +27,7 @@ type stallGuard struct {
 	mu       sync.Mutex
 	timeouts int           // since the Store has last answered
 	ended    chan struct{} // closed when the stall ends; nil without a stall
+	failedAt time.Time     // when the latest read timed out
 	probedAt time.Time     // when the latest probe began
 }
 
@@ -48,6 +54,9 @@ func (g *stallGuard) admit() bool {
 func (g *stallGuard) enter() (ended <-chan struct{}, patience time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if time.Since(g.failedAt) >= stallMemory {
+		g.reset()
+	}
 	if g.ended == nil {
 		return nil, 0
 	}
@@ -63,13 +72,19 @@ func (g *stallGuard) enter() (ended <-chan struct{}, patience time.Duration) {
 func (g *stallGuard) record(timedOut bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if timedOut {
-		g.timeouts++
-		if g.timeouts == stallTimeouts {
-			g.ended = make(chan struct{})
-		}
+	if !timedOut {
+		g.reset()
 		return
 	}
+	g.failedAt = time.Now()
+	g.timeouts++
+	if g.timeouts == stallTimeouts {
+		g.ended = make(chan struct{})
+	}
+}
+
+// reset forgets the timeouts, and ends a stall. g.mu must be held.
+func (g *stallGuard) reset() {
 	g.timeouts = 0
 	if g.ended != nil {
 		close(g.ended)

@@ -15,7 +15,7 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// A stallingStore takes a millisecond for a read, unless the read hangs.
+// A stallingStore takes 60 milliseconds for a read, unless the read hangs.
 type stallingStore struct {
 	push.Store
 	toHang   atomic.Int32 // the number of further reads that hang
@@ -28,7 +28,7 @@ func (s *stallingStore) List(ctx context.Context, account string) ([]push.Regist
 		s.canceled.Add(1)
 		return nil, ctx.Err()
 	}
-	time.Sleep(time.Millisecond)
+	time.Sleep(60 * time.Millisecond)
 	return s.Store.List(ctx, account)
 }
 
@@ -76,25 +76,33 @@ func TestStallCostsFewReadsAndNoAlert(t *testing.T) {
 				assert.Equal(t, burst, len(w.after(pause)))
 			}
 			store.toHang.Store(0)
-			assert.Less(t, int(store.canceled.Load()), 36)
+			assert.Less(t, int(store.canceled.Load()), 48)
 		})
 	}
 }
 
 func TestBurstIsCheckedAfterTimeouts(t *testing.T) {
 	const sold = 20
-	for name, timeouts := range map[string]int{"dead connection": 1, "stall": 10} {
-		t.Run(name, func(t *testing.T) {
-			withUsersInMemory(t, sold+timeouts, func(t *testing.T, w *world, store *stallingStore) {
-				for i := range sold {
-					w.registerElsewhere(tybalt, numberedTokens(i).Token)
-				}
-				store.toHang.Store(int32(timeouts))
-				w.writeToUsers(sold, timeouts, "second")
-				require.Equal(t, timeouts, len(w.after(ownerReadTimeout+time.Millisecond)))
-				w.writeToUsers(0, sold, "second")
-				w.expect(time.Second)
-			})
-		})
+	for name, c := range map[string]struct {
+		timeouts int
+		pause    time.Duration
+		dead     int // the connections that the burst finds dead
+	}{
+		"dead connections":   {timeouts: 1, dead: 1},
+		"just after a stall": {timeouts: stallTimeouts},
+		"long after a stall": {timeouts: stallTimeouts, pause: stallMemory, dead: 1},
+	} {
+		test := func(t *testing.T, w *world, store *stallingStore) {
+			for i := range sold {
+				w.registerElsewhere(tybalt, numberedTokens(i).Token)
+			}
+			store.toHang.Store(int32(c.timeouts))
+			w.writeToUsers(sold, c.timeouts, "second")
+			require.Equal(t, c.timeouts, len(w.after(ownerReadTimeout+c.pause+time.Millisecond)))
+			store.toHang.Store(int32(c.dead))
+			w.writeToUsers(0, sold, "second")
+			assert.Equal(t, c.dead, len(w.after(time.Second)), "unchecked texts")
+		}
+		t.Run(name, func(t *testing.T) { withUsersInMemory(t, sold+c.timeouts, test) })
 	}
 }
