@@ -10,6 +10,7 @@ import (
 
 	"mellium.im/xmpp"
 	"mellium.im/xmpp/component"
+	"mellium.im/xmpp/stream"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/mellium"
@@ -35,23 +36,40 @@ const (
 	stableAfter = time.Minute
 )
 
+// A componentStream is one login as a component.
+type componentStream struct {
+	*xmpp.Session
+	ctx context.Context // done when the stream has ended
+	end context.CancelFunc
+}
+
 // startComponent starts push as a component of the server behind conn. Whenever
 // the stream ends, the server connects again with s.dialVia.
 func (s *server) startComponent(conn net.Conn, p push.Policy, secret string) error {
 	if err := s.logInComponent(conn, secret); err != nil {
 		return err
 	}
-	// While there is no stream, a publish fails, and the Engine repeats it.
-	publish := func(ctx context.Context, n *push.Notification) error {
-		return mellium.Publisher{Session: s.via.Load()}.Publish(ctx, n)
-	}
-	if err := s.startPush(push.PublisherFunc(publish), p); err != nil {
+	if err := s.startPush(push.PublisherFunc(s.publishVia), p); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	s.stopVia = cancel
 	go s.keepComponent(ctx, secret)
 	return nil
+}
+
+// publishVia publishes on the latest stream. It fails as soon as that stream
+// has ended, and the Engine then repeats the publish.
+func (s *server) publishVia(ctx context.Context, n *push.Notification) error {
+	via := s.via.Load()
+	if via.ctx.Err() != nil {
+		return fmt.Errorf("%w: the component has no stream", push.ErrNotReached)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(via.ctx, cancel)
+	defer stop()
+	return mellium.Publisher{Session: via.Session}.Publish(ctx, n)
 }
 
 // logInComponent logs in on conn, and sets s.via. If that fails, it closes conn.
@@ -64,7 +82,8 @@ func (s *server) logInComponent(conn net.Conn, secret string) error {
 		return fmt.Errorf("logging in as a component: %w", err)
 	}
 	conn.SetDeadline(time.Time{})
-	s.via.Store(via)
+	ctx, end := context.WithCancel(context.Background())
+	s.via.Store(&componentStream{Session: via, ctx: ctx, end: end})
 	return nil
 }
 
@@ -91,6 +110,7 @@ func (s *server) keepComponent(ctx context.Context, secret string) {
 // serveComponent serves s.via, and returns why that stream has ended.
 func (s *server) serveComponent(ctx context.Context) error {
 	via := s.via.Load()
+	defer via.end()
 	defer via.Conn().Close()
 	stop := context.AfterFunc(ctx, func() { via.Conn().Close() })
 	defer stop()
@@ -115,16 +135,19 @@ func (s *server) reconnect(ctx context.Context, secret string) error {
 }
 
 // An outageLog logs ever fewer failures of an outage: the first, the second,
-// the fourth, and so on.
+// the fourth, and so on. It also logs when the secret is first refused.
 type outageLog struct {
-	failures int
-	next     int  // the number of the next failure to log
-	isDown   bool // the last line has reported a failure
+	failures   int
+	next       int  // the number of the next failure to log
+	wasRefused bool // a refused secret has been logged
+	isDown     bool // the last line has reported a failure
 }
 
 func (l *outageLog) failed(err error) {
 	l.failures++
-	if l.failures < l.next {
+	if errors.Is(err, stream.NotAuthorized) && !l.wasRefused {
+		l.wasRefused = true
+	} else if l.failures < l.next {
 		return
 	}
 	l.next = 2 * l.failures

@@ -27,8 +27,9 @@ import (
 
 // A neighbour is the server at which the component logs in.
 type neighbour struct {
-	isDown atomic.Bool
-	conns  chan net.Conn // receives its end of each connection
+	isDown  atomic.Bool
+	stanzas atomic.Int32  // it answers none of them
+	conns   chan net.Conn // receives its end of each connection
 }
 
 // withNeighbour runs a test of a component, and returns the log.
@@ -45,12 +46,16 @@ func withNeighbour(t *testing.T, test func(*testing.T, *server, *neighbour)) str
 				return nil, errors.New("connection refused")
 			}
 			near, far := net.Pipe()
-			go otherServer(t, far, func([]byte) [][]byte { return nil })
+			go otherServer(t, far, func([]byte) [][]byte {
+				n.stanzas.Add(1)
+				return nil
+			})
 			n.conns <- far
 			return near, nil
 		}
 		conn, _ := s.dialVia(t.Context())
 		require.NoError(t, s.startComponent(conn, push.Policy{}, "secret"))
+		defer time.Sleep(time.Second) // an abandoned publish lingers briefly
 		defer s.close(t.Context())
 		test(t, s, n)
 	})
@@ -85,4 +90,31 @@ func TestForgedStreamErrorsStopNothing(t *testing.T) {
 		assert.Empty(t, s.failed)
 	})
 	assert.Equal(t, 7, strings.Count(logged, "conflict"))
+}
+
+func TestPublishDoesNotWaitOnEndedStream(t *testing.T) {
+	withNeighbour(t, func(t *testing.T, s *server, n *neighbour) {
+		logInPhone(t, s).Close()
+		synctest.Wait()
+		romeoWrites(t, s, `<body>Hi</body>`)
+		time.Sleep(time.Second)
+		require.EqualValues(t, 1, n.stanzas.Load())
+		(<-n.conns).Close()
+		time.Sleep(10 * time.Second)
+		assert.EqualValues(t, 2, n.stanzas.Load())
+	})
+}
+
+func TestNewSecretIsLoggedAtOnce(t *testing.T) {
+	var logged strings.Builder
+	log.SetOutput(&logged)
+	defer log.SetOutput(os.Stderr)
+	var outage outageLog
+	for range 600 {
+		outage.failed(io.EOF)
+	}
+	for range 10 {
+		outage.failed(stream.NotAuthorized)
+	}
+	assert.Equal(t, 1, strings.Count(logged.String(), "not-authorized"))
 }

@@ -46,7 +46,7 @@ type server struct {
 	push *pushhost.Host
 	// One of link and via leads to other domains.
 	link *pushlink.Link
-	via  atomic.Pointer[xmpp.Session] // the component's latest stream
+	via  atomic.Pointer[componentStream] // the component's latest stream
 
 	dialVia func(context.Context) (net.Conn, error) // connects for a new via
 	stopVia func()                                  // ends via, and the attempts to replace it
