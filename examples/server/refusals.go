@@ -22,10 +22,16 @@ const (
 	maxRepeatedAttrs = 60
 )
 
-// isAnswerable reports whether this server could read an answer to st. slixmpp
-// copies the attributes of a request (StanzaBase.reply), and nbxmpp the thread
-// of a message (Message.buildReply). A receipt can name the origin-id.
+// isAnswerable reports whether this server could read each answer to st.
 func isAnswerable(st *element.Element) bool {
+	getsNoAnswer := st.Name.Local == "iq" && isReply(st)
+	return getsNoAnswer || isRepeatable(st)
+}
+
+// isRepeatable reports whether the parts that an answer repeats are small.
+// slixmpp copies the attributes of a request (StanzaBase.reply), and nbxmpp the
+// thread of a message (Message.buildReply). A receipt can name the origin-id.
+func isRepeatable(st *element.Element) bool {
 	size := len(st.Child("", "thread").Text()) + len(st.Child(nsStanID, "origin-id").Get("id"))
 	for _, a := range st.Attr {
 		size += len(a.Name.Space) + len(a.Name.Local) + len(a.Value)
@@ -60,7 +66,7 @@ func (t *stream) nextOfClient() (*element.Element, error) {
 }
 
 // nextOfComponent returns the next usable element of the component for a
-// domain. It answers the others with an error, if it can read their start tag.
+// domain. It refuses the others, and reads on.
 func (s *Server) nextOfComponent(t *stream, domain string) (*element.Element, error) {
 	for {
 		st, err := t.in.Next()
@@ -73,34 +79,35 @@ func (s *Server) nextOfComponent(t *stream, domain string) (*element.Element, er
 		case err != nil:
 			return nil, err
 		case st == nil:
-			s.log.Debug("unreadable stanza of a component dropped", "domain", domain)
+			s.log.Debug("stanza of a component refused", "cause", "its start tag")
 		case s.isMalformedIn(domain, st.Get("from")):
-			t.refuse(st, "jid-malformed")
+			s.refuse(t, st, "jid-malformed")
 		case isRefused && isReply(st):
 			return standIn(st), nil
 		case isRefused || !isAnswerable(st):
-			t.refuse(st, "policy-violation")
+			s.refuse(t, st, "policy-violation")
 		default:
 			return st, nil
 		}
 	}
 }
 
-// isMalformedIn reports whether an address belongs to a domain, but is no valid
-// JID. A gateway can make such an address from a stranger's nickname.
+// isMalformedIn reports whether an address is meant for a domain, but is no JID
+// there. A gateway can make such an address from a nickname such as "AC/DC".
 func (s *Server) isMalformedIn(domain, address string) bool {
-	if _, err := s.addresses.parse(address); err == nil {
+	parsed, err := s.addresses.parse(address)
+	if err == nil && parsed.Domainpart() == domain {
 		return false
 	}
-	bare, _, _ := strings.Cut(address, "/")
-	return bare == domain || strings.HasSuffix(bare, "@"+domain)
+	return strings.Contains("@"+strings.ToLower(address)+"/", "@"+domain+"/")
 }
 
-// refuse answers a component's stanza with an error. It stays silent if the
-// error would be so large that the component might end its stream.
-func (t *stream) refuse(st *element.Element, condition string) {
+// refuse drops a stanza of the component behind t. It sends an error if the
+// stanza may get one, and if that error cannot be too large for the component.
+func (s *Server) refuse(t *stream, st *element.Element, condition string) {
+	s.log.Debug("stanza of a component refused", "cause", condition)
 	reply := element.Error(st, "modify", condition)
-	if reply != nil && isAnswerable(reply) {
+	if reply != nil && isRepeatable(reply) {
 		t.send(reply)
 	}
 }

@@ -103,6 +103,7 @@ func TestRefusalKeepsStreamOfComponent(t *testing.T) {
 		"size":      {stanza: message().Add(strings.Repeat("x", 5*maxStanza)), condition: policy},
 		"namespace": {stanza: message().Add(element.New("a}b", "x")), condition: policy},
 		"sender":    {stanza: message().Set("from", "a b@"+gatewayDomain), condition: "jid-malformed"},
+		"slash":     {stanza: message().Set("from", "a/b@"+gatewayDomain), condition: "jid-malformed"},
 		"ID":        {stanza: message().Set("id", strings.Repeat("x", maxRepeated))},
 		"start tag": {stanza: message().Set("id", strings.Repeat("x", maxStanza))},
 	} {

@@ -399,10 +399,8 @@ func isDeclaration(a xml.Attr) bool {
 }
 
 // isNamespace reports whether other XML parsers accept s as a namespace
-// (Namespaces in XML 1.0 §3, RFC 3986 §2). Many clients use the parser Expat.
-// It joins a namespace and a name into one string, with a character such as }
-// between them. If the namespace itself contains that character, Expat reports
-// an error, and the client loses its stream.
+// (Namespaces in XML 1.0 §3, RFC 3986 §2). Expat refuses a few characters (see
+// stanzaxml.HasSeparator), and libxml2 reports an error for the others here.
 func isNamespace(s string) bool {
 	for i := range len(s) {
 		if s[i] <= ' ' || strings.IndexByte("\"<>\\^`{|}\x7f", s[i]) >= 0 {
