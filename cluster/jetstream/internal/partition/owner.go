@@ -98,6 +98,9 @@ type Owner struct {
 	saveFailed     bool      // Err is about a snapshot that could not be saved
 	savedAt        time.Time // when the newest snapshot was created
 	sinceSnapshot  int       // messages since then
+	// inherited is the age that the log had at the takeover. It is zero once
+	// this owner has created a snapshot.
+	inherited time.Duration
 
 	toReplay []Message // the log after the snapshot, during a takeover
 	out      Out       // results that were not passed to World.Show yet
@@ -637,7 +640,7 @@ type Config struct {
 	// saved.
 	SnapshotEvery int
 	// SnapshotAge is the time after which a snapshot is saved even if there
-	// were fewer messages.
+	// were fewer messages. Large snapshots wait longer; see snapshotAge.
 	SnapshotAge time.Duration
 	// ReleaseTimeout is the time for which a new owner waits for a live owner
 	// to release the partition.
@@ -774,6 +777,9 @@ func (o *Owner) replayLog(now time.Time) {
 	o.toReplay = nil
 	o.savedAt = now
 	o.sinceSnapshot = len(entries)
+	if len(entries) > 0 {
+		o.inherited = o.logTime.Sub(entries[0].at)
+	}
 	o.becomeOwner(now)
 }
 
@@ -1087,97 +1093,4 @@ func (o *Owner) appended(now time.Time, seq uint64) {
 	}
 	o.flush()
 	o.drain(now)
-}
-
-// Shorten saves a snapshot as soon as possible, so that old messages can be
-// deleted from the log. The deletion can fail, so after some time Shorten saves
-// another snapshot even if there are no new messages.
-func (o *Owner) Shorten(now time.Time) {
-	if o.State() == nil {
-		return
-	}
-	if o.sinceSnapshot == 0 && now.Sub(o.savedAt) < timing.ShortenAgain {
-		return
-	}
-	o.sinceSnapshot = max(o.sinceSnapshot, o.cfg.SnapshotEvery)
-	o.maybeSave(now)
-	o.flush()
-}
-
-// maybeSave creates a snapshot if it is time for one.
-func (o *Owner) maybeSave(now time.Time) {
-	if o.snapshot != nil || o.saving || o.phase != PhaseOwning || o.sinceSnapshot == 0 {
-		return
-	}
-	if o.sinceSnapshot < o.cfg.SnapshotEvery && now.Sub(o.savedAt) < o.cfg.SnapshotAge {
-		return
-	}
-	o.savedAt = now
-	o.sinceSnapshot = 0
-	o.snapshotBatch = o.state.Seq
-	o.snapshot = o.state.snapshot()
-	o.pendingInSnapshot = len(o.pending)
-	if o.pendingInSnapshot == 0 && o.flight == nil {
-		o.save()
-	}
-}
-
-// save saves the new snapshot. It must be called when the log contains exactly
-// the records that the snapshot includes.
-func (o *Owner) save() {
-	data := sealSnapshot(o.cfg.Writes(), o.snapshot, o.snapshotBatch, o.lastRecord)
-	o.snapshot = nil
-	o.saving = true
-	o.world.Save(data, o.snapshotBatch, o.lastRecord)
-}
-
-// Save saves the state and gives up the partition. It is called while the
-// settings of the log could lose messages. When somebody has corrected the
-// settings, the next owner continues from the saved state. It repeats the
-// publishes that have no reply yet.
-//
-// If another snapshot is being saved, Save does nothing. The caller therefore
-// repeats the call until the settings are correct.
-func (o *Owner) Save(now time.Time) {
-	if o.saving || o.phase == PhaseSaving || o.phase == PhaseIdle {
-		return
-	}
-	if !o.phase.Owns() {
-		o.finish()
-		return
-	}
-	was := *o
-	o.reset()
-	o.phase = PhaseSaving
-	o.epoch = was.epoch
-	o.lastRecord = was.lastRecord
-	o.snapshotBatch = was.state.Seq
-	o.snapshot = sealSnapshot(o.cfg.Writes(), was.state.snapshot(), o.snapshotBatch, o.lastRecord)
-	o.world.Save(o.snapshot, o.snapshotBatch, o.lastRecord)
-}
-
-// Saved receives the answer to World.Save.
-func (o *Owner) Saved(now time.Time, err error) {
-	if o.phase == PhaseSaving {
-		if err != nil && !errors.Is(err, ErrFenced) {
-			o.retryAfter(now, err)
-			return
-		}
-		o.loseOwnership(now)
-		return
-	}
-	o.saving = false
-	switch {
-	case errors.Is(err, ErrFenced):
-		if o.phase >= PhaseOwning && o.phase <= PhaseReleasing {
-			o.loseOwnership(now)
-		}
-	case err != nil:
-		o.Err = err
-		o.saveFailed = true
-		o.sinceSnapshot++
-	case o.saveFailed:
-		o.Err = nil
-		o.saveFailed = false
-	}
 }

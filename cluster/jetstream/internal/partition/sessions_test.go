@@ -582,7 +582,9 @@ func TestMessagesExpireWhileConnected(t *testing.T) {
 	notArchived.NotArchived = true
 	for _, ev := range []push.Event{fromRomeo("m1"), notArchived} {
 		s := newStory(t)
-		size := func() int { return len(s.accounts[julietsPhone.Account].encode()) }
+		size := func() int {
+			return len(new(accountEncoder).append(nil, s.accounts[julietsPhone.Account]))
+		}
 		before := size()
 		for range 10 {
 			s.happens(nodeA, ev)

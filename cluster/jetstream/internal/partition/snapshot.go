@@ -57,20 +57,29 @@ func (a *account) pack() []byte {
 	return appendValue(nil, storedAccount{Name: a.name, Registrations: a.Registrations()})
 }
 
-// encode returns the encoding of the whole account.
-func (a *account) encode() []byte {
-	state, err := a.AppendBinary(nil)
+// An accountEncoder encodes one account after another with the same buffer.
+type accountEncoder struct{ state []byte }
+
+// append appends the encoding of the whole account to b, with its length in
+// front, as appendBytes would.
+func (e *accountEncoder) append(b []byte, a *account) []byte {
+	var err error
+	e.state, err = a.AppendBinary(e.state[:0])
 	if err != nil {
 		panic(fmt.Sprintf("partition: account %q: %v", a.name, err))
 	}
-	return appendValue(nil, storedAccount{
+	start := len(b)
+	b = appendValue(b, storedAccount{
 		Name:          a.name,
 		Registrations: a.Registrations(),
-		State:         state,
+		State:         e.state,
 		Homes:         a.locations,
 		Recent:        a.storedRecent(),
 		Lost:          a.lost,
 	})
+	var buf [binary.MaxVarintLen64]byte
+	length := binary.AppendUvarint(buf[:0], uint64(len(b)-start))
+	return slices.Insert(b, start, length...)
 }
 
 // unpack returns the account that was encoded by pack or encode. It panics if
@@ -120,18 +129,22 @@ func (s *State) snapshot() []byte {
 	slices.SortFunc(h.Origins, func(a, b batchOfNode) int {
 		return strings.Compare(a.Origin.Node, b.Origin.Node)
 	})
-	b := appendValue(nil, h)
+	// A slice that grows step by step would allocate five times its final size.
+	b := make([]byte, 0, s.snapshotBytes+s.snapshotBytes/8)
+	b = appendValue(b, h)
 	names := slices.Collect(maps.Keys(s.accounts))
 	names = slices.AppendSeq(names, maps.Keys(s.packed))
 	slices.Sort(names)
 	b = binary.AppendUvarint(b, uint64(len(names)))
+	var encoder accountEncoder
 	for _, name := range names {
-		packed, ok := s.packed[name]
-		if !ok {
-			packed = s.accounts[name].encode()
+		if packed, ok := s.packed[name]; ok {
+			b = appendBytes(b, packed)
+		} else {
+			b = encoder.append(b, s.accounts[name])
 		}
-		b = appendBytes(b, packed)
 	}
+	s.snapshotBytes = len(b)
 	return b
 }
 
@@ -178,10 +191,11 @@ func (s *State) restore(data []byte) (batchSeq, recordSeq uint64, err error) {
 		return 0, 0, err
 	}
 	s.Seq = batchSeq
+	s.snapshotBytes = len(data)
 	s.applyHeader(&h)
 	for _, e := range list {
 		if e.a.idle(s.now) && e.a.registered {
-			s.packed[e.name] = e.packed
+			s.packed[e.name] = slices.Clone(e.packed) // or all of data would stay in memory
 			continue
 		}
 		e.a.idleItem.a = e.a
