@@ -3,6 +3,7 @@ package jetstream
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -60,6 +61,7 @@ type childConfig struct {
 	Alone, Sync        bool
 	Lease              time.Duration
 	Partitions         int
+	SnapshotEvery      int           // 0 means 200
 	Slow               time.Duration // how long a publish takes
 	Version            int           // version that the program claims to have; 0 means its own
 	Program            string        // another build of this test, or empty for this one
@@ -102,7 +104,7 @@ func child(text string) {
 	defer cancel()
 	node, err := Join(ctx, Config{
 		Conn: srv.Conn(), Node: cfg.Name, Alone: cfg.Alone, Lease: cfg.Lease,
-		Partitions: cfg.Partitions, SnapshotEvery: 200,
+		Partitions: cfg.Partitions, SnapshotEvery: cmp.Or(cfg.SnapshotEvery, 200),
 		Push: push.Config{
 			Host: "example.com", Publisher: publish, Logger: log, Veto: noVeto{},
 			Policy: push.Policy{MinInterval: -1},

@@ -29,7 +29,13 @@ type world struct {
 	// uncertain is set if the last write of a manifest has returned an error,
 	// but may have succeeded.
 	uncertain bool
-	timeouts  timeouts
+	// abandoned is the ID of a snapshot that has failed, and whose manifest
+	// will certainly never be stored. It is empty if there is none.
+	abandoned string
+	// skipSave gives up the latest snapshot if it still waits for its turn.
+	// It is nil before the first snapshot.
+	skipSave context.CancelFunc
+	timeouts timeouts
 
 	sub        *nats.Subscription // receives requests to the owner
 	stopReader context.CancelFunc

@@ -192,6 +192,7 @@ const (
 	noResources   = 10023
 	noStorage     = 10047
 	storageLimit  = 10028
+	accountFull   = 10002 // the account's storage has no room for a message
 	unavailable   = 10008 // no leader
 	// inProcess means that another message for the subject is being appended.
 	// Its append may never end.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -33,14 +34,25 @@ type manifest struct {
 	Keep uint64 `json:"keep,omitempty"`
 }
 
-// chunkBytes limits the size of a part of a snapshot.
-const chunkBytes = 512 << 10
+// idFormat is the format of manifest.ID. Its numbers are the writer's epoch,
+// and the revision of the manifest that the writer is going to replace.
+const idFormat = "%d-r%d"
+
+const (
+	// chunkBytes limits the size of a part of a snapshot.
+	chunkBytes = 512 << 10
+	// turnBytes is the size above which a node writes one snapshot at a time.
+	// Together, such snapshots would delay events, and their parts could fill
+	// the storage before any of them is complete.
+	turnBytes = 64 << 10
+)
 
 func (w *world) Load(epoch uint64) {
 	l := w.partition
 	n := l.n
+	patient := w.timeouts > 0
 	w.request(func(ctx context.Context, timeout time.Duration) {
-		data, m, rev, err := n.loadSnapshot(ctx, timeout, l.p, epoch)
+		data, m, rev, err := n.loadSnapshot(ctx, timeout, l.p, epoch, patient)
 		l.enqueue(func() {
 			w.timeouts.count(err)
 			if err == nil {
@@ -56,6 +68,7 @@ func (w *world) setManifest(m manifest, revision uint64) {
 	w.manifest = m
 	w.revision = revision
 	w.uncertain = false
+	w.abandoned = ""
 }
 
 // loadTries limits the attempts to write a manifest if NATS always reports a
@@ -64,12 +77,19 @@ const loadTries = 50
 
 // loadSnapshot reserves the snapshot of a partition for the owner with the
 // given epoch. It returns the snapshot, its manifest and the manifest's
-// revision. The timeout applies to each single request.
+// revision. The timeout applies to each single request. If patient is set, the
+// parts of a large snapshot get more time.
 func (s *streams) loadSnapshot(ctx context.Context, timeout time.Duration, p int,
-	epoch uint64) ([]byte, manifest, uint64, error) {
+	epoch uint64, patient bool) ([]byte, manifest, uint64, error) {
 	m, rev, err := s.reserveSnapshot(ctx, timeout, p, epoch)
 	if err != nil || m.ID == "" {
 		return nil, m, rev, err
+	}
+	// A part can wait for seconds behind those of other partitions. But the
+	// first try is not patient, because a NATS server often stops just after a
+	// handover, and its requests are then lost.
+	if patient && m.Chunks > 1 {
+		timeout = timing.AnswerLongest
 	}
 	data := make([]byte, 0, m.Bytes)
 	for i := range m.Chunks {
@@ -167,55 +187,119 @@ func (s *streams) putManifest(ctx context.Context, timeout time.Duration, p int,
 	return rev, err
 }
 
+// A snapshotWrite is one attempt to replace the snapshot of a partition.
+type snapshotWrite struct {
+	data          []byte
+	batch, record uint64        // see partition.World.Save
+	timeout       time.Duration // for each single request
+	manifest      manifest      // the new manifest
+	firstChunk    uint64        // the revision of the first part
+
+	// These fields begin as copies of those in world.
+	revision  uint64
+	uncertain bool
+	abandoned string
+}
+
+// errHandover is the result of a snapshot that no longer waits for its turn.
+var errHandover = errors.New("a snapshot was skipped because of a handover")
+
 func (w *world) Save(snapshot []byte, batch, record uint64) {
-	l := w.partition
-	n := l.n
-	epoch := w.manifest.Epoch
-	rev := w.revision
-	uncertain := w.uncertain
-	w.request(func(ctx context.Context, timeout time.Duration) {
-		// All partitions save at about the same time. If their snapshots are
-		// large, a request waits for seconds behind the others.
-		if len(snapshot) > chunkBytes {
-			timeout = timing.AnswerLongest
+	n := w.partition.n
+	m := manifest{Epoch: w.manifest.Epoch, Bytes: len(snapshot), Keep: min(batch, record)}
+	write := &snapshotWrite{
+		data:      snapshot,
+		batch:     batch,
+		record:    record,
+		timeout:   answerTimeout(w.timeouts),
+		manifest:  m,
+		revision:  w.revision,
+		uncertain: w.uncertain,
+		abandoned: w.abandoned,
+	}
+	if len(snapshot) > chunkBytes { // a part can wait behind those of other nodes
+		write.timeout = timing.AnswerLongest
+	}
+	waiting, cancel := context.WithCancel(n.ctx)
+	w.skipSave = cancel
+	n.work.Go(func() {
+		defer cancel()
+		if len(snapshot) <= turnBytes {
+			w.save(write)
+			return
 		}
-		var err error
-		if uncertain { // the previous write may have succeeded
-			_, rev, err = n.reserveSnapshot(ctx, timeout, l.p, epoch)
-		}
-		// The parts of the new snapshot get new names, because the previous
-		// snapshot is needed until the manifest refers to the new one.
-		m := manifest{
-			Epoch: epoch,
-			ID:    fmt.Sprintf("%d-r%d", epoch, rev),
-			Bytes: len(snapshot),
-			Keep:  min(batch, record),
-		}
-		var firstChunk uint64
-		if err == nil {
-			firstChunk, err = n.putChunks(ctx, timeout, l.p, &m, snapshot)
-		}
-		if err == nil {
-			rev, err = n.putManifest(ctx, timeout, l.p, m, rev)
-		}
-		if err != nil && !errors.Is(err, partition.ErrFenced) {
-			n.log.warn("snapshot was not written", l.p, err)
-		}
-		l.enqueue(func() {
-			w.timeouts.count(err)
-			if err == nil {
-				w.setManifest(m, rev)
-			} else {
-				w.uncertain = true
-			}
-			l.owner.Saved(time.Now(), err)
-		})
-		if err == nil {
-			n.counts.snapshots.Add(1)
-			n.counts.snapshotBytes.Add(int64(len(snapshot)))
-			n.purgeReplaced(ctx, l.p, batch, record, firstChunk)
+		select {
+		case n.saveTurn <- struct{}{}:
+			w.save(write)
+			<-n.saveTurn
+		case <-waiting.Done():
+			w.partition.enqueue(func() { w.saved(write, errHandover) })
 		}
 	})
+}
+
+// save writes a snapshot, and deletes the data that is no longer needed. It
+// waits for NATS, so it must not run as a task.
+func (w *world) save(write *snapshotWrite) {
+	l := w.partition
+	n := l.n
+	ctx, cancel := context.WithTimeout(n.ctx, time.Minute)
+	defer cancel()
+	err := n.putSnapshot(ctx, l.p, write)
+	l.enqueue(func() { w.saved(write, err) })
+	if err == nil {
+		n.counts.snapshots.Add(1)
+		n.counts.snapshotBytes.Add(int64(len(write.data)))
+		n.purgeReplaced(ctx, l.p, write.batch, write.record, write.firstChunk)
+		return
+	}
+	if !errors.Is(err, partition.ErrFenced) {
+		n.log.warn("snapshot was not written", l.p, err)
+	}
+	err = n.purgeUnfinished(n.ctx, l.p, write.abandoned)
+	if err != nil && n.ctx.Err() == nil {
+		n.log.warn("unfinished snapshots were not deleted", l.p, err)
+	}
+}
+
+// saved passes the result of a write to the owner.
+func (w *world) saved(write *snapshotWrite, err error) {
+	w.timeouts.count(err)
+	w.abandoned = write.abandoned
+	if err == nil {
+		w.setManifest(write.manifest, write.revision)
+	} else {
+		w.uncertain = true
+	}
+	w.partition.owner.Saved(time.Now(), err)
+}
+
+// putSnapshot writes the parts of a snapshot, and then its manifest. It records
+// its progress in w.
+func (s *streams) putSnapshot(ctx context.Context, p int, w *snapshotWrite) (err error) {
+	m := &w.manifest
+	if w.uncertain { // the previous write may have succeeded
+		_, w.revision, err = s.reserveSnapshot(ctx, w.timeout, p, m.Epoch)
+		if err != nil {
+			return err
+		}
+	}
+	// Each attempt has its own revision, and so its own ID. The previous
+	// snapshot is needed until the manifest refers to the new one.
+	m.ID = fmt.Sprintf(idFormat, m.Epoch, w.revision)
+	w.firstChunk, err = s.putChunks(ctx, w.timeout, p, m, w.data)
+	if err != nil {
+		w.abandoned = m.ID
+		return err
+	}
+	w.revision, err = s.putManifest(ctx, w.timeout, p, *m, w.revision)
+	// NATS checks the account's limit before it copies a message to any server
+	// (processClusteredInboundMsg in server/jetstream_cluster.go). After other
+	// errors, the manifest may still be stored.
+	if apiError(err) == accountFull {
+		w.abandoned = m.ID
+	}
+	return err
 }
 
 // putChunks writes the parts of a snapshot, and counts them in m.Chunks. It
@@ -255,4 +339,69 @@ func (n *Node) purgeReplaced(ctx context.Context, p int, batch, record, chunk ui
 	// This includes parts from owners that failed before they had written the
 	// manifest.
 	purge(n.snapsStream, n.names.chunks(p), chunk, "earlier snapshots were not deleted")
+}
+
+// purgeUnfinished deletes the parts to which the manifest of a partition does
+// not refer, and never will. It stores nothing, so it works in a full storage.
+// The parameter abandoned is world.abandoned.
+//
+// NATS accepts a new manifest only in place of the revision that its ID names.
+// So a snapshot can no longer be finished once the manifest has a later
+// revision. That is true whoever asks, even a former owner. If a lagging server
+// returns an old manifest or an old list of parts, fewer parts are deleted.
+func (s *streams) purgeUnfinished(ctx context.Context, p int, abandoned string) error {
+	ctx, cancel := context.WithTimeout(ctx, timing.AnswerLongest)
+	defer cancel()
+	value, revision, err := s.latest(ctx, timing.AnswerLongest, s.names.snaps, s.names.manifest(p))
+	if err != nil {
+		return err
+	}
+	var current manifest
+	if err := json.Unmarshal(value, &current); err != nil {
+		return fmt.Errorf("the manifest of partition %d: %w", p, err)
+	}
+	ids, err := s.snapshotIDs(ctx, p)
+	if err != nil {
+		return err
+	}
+	delete(ids, current.ID)
+	for id := range ids {
+		if id != abandoned && mayBeFinished(id, revision) {
+			continue
+		}
+		err := s.snapsStream.Purge(ctx, jetstream.WithPurgeSubject(s.names.chunksOf(p, id)))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mayBeFinished reports whether a snapshot can replace the manifest with the
+// given revision, or a later one. It returns true for an unknown kind of ID.
+func mayBeFinished(id string, revision uint64) bool {
+	var epoch, replaces uint64
+	_, err := fmt.Sscanf(id, idFormat, &epoch, &replaces)
+	return err != nil || replaces >= revision
+}
+
+// snapshotIDs returns the IDs under which a partition has parts in the bucket.
+func (s *streams) snapshotIDs(ctx context.Context, p int) (map[string]bool, error) {
+	// Info changes its receiver, so it cannot be called on s.snapsStream.
+	stream, err := s.js.Stream(ctx, "KV_"+s.names.snaps)
+	if err != nil {
+		return nil, err
+	}
+	filter := s.names.chunks(p)
+	info, err := stream.Info(ctx, jetstream.WithSubjectFilter(filter))
+	if err != nil {
+		return nil, err
+	}
+	prefix := strings.TrimSuffix(filter, ">")
+	ids := make(map[string]bool)
+	for subject := range info.State.Subjects {
+		id, _, _ := strings.Cut(strings.TrimPrefix(subject, prefix), ".")
+		ids[id] = true
+	}
+	return ids, nil
 }

@@ -392,3 +392,8 @@ func (n names) manifest(p int) string { return fmt.Sprintf("p%d", p) }
 // chunks returns a filter for the subjects of all parts of the partition's
 // snapshots.
 func (n names) chunks(p int) string { return fmt.Sprintf("$KV.%s.p%d.>", n.snaps, p) }
+
+// chunksOf is like chunks, but only for the snapshot with the given ID.
+func (n names) chunksOf(p int, id string) string {
+	return fmt.Sprintf("$KV.%s.p%d.%s.*", n.snaps, p, id)
+}
