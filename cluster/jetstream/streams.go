@@ -1,7 +1,9 @@
 package jetstream
 
 import (
+	"bytes"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -188,7 +190,8 @@ func (s *streams) getFromLeader(ctx context.Context, within time.Duration, strea
 		Error   *jetstream.APIError
 		Message *storedMessage
 	}
-	if err := json.Unmarshal(msg.Data, &resp); err != nil {
+	data, rest := cutData(msg.Data)
+	if err := json.Unmarshal(rest, &resp); err != nil {
 		return nil, err
 	}
 	if resp.Error != nil {
@@ -197,7 +200,27 @@ func (s *streams) getFromLeader(ctx context.Context, within time.Duration, strea
 		}
 		return nil, resp.Error
 	}
+	if resp.Message != nil && data != nil {
+		resp.Message.Data = data
+	}
 	return resp.Message, nil
+}
+
+// cutData decodes the message's data in an answer of the leader (StoredMsg in
+// server/stream.go), and returns the answer without that data. Package json
+// would spend a third of a takeover's time on scanning the parts of snapshots.
+// If the answer is spelled in another way, data is nil and rest is the answer.
+func cutData(answer []byte) (data, rest []byte) {
+	before, value, _ := bytes.Cut(answer, []byte(`"data":"`))
+	encoded, after, found := bytes.Cut(value, []byte(`"`))
+	if !found {
+		return nil, answer
+	}
+	data, err := base64.StdEncoding.AppendDecode(nil, encoded)
+	if err != nil {
+		return nil, answer
+	}
+	return data, slices.Concat(before, []byte(`"data":""`), after)
 }
 
 // nextFromLeader returns the first message from the sequence number start on

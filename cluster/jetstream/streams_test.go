@@ -116,3 +116,14 @@ func TestEmptyCopy(t *testing.T) {
 		assert.True(t, n.mustWait())
 	})
 }
+
+func TestCutData(t *testing.T) {
+	data, rest := cutData([]byte(`{"subject":"\"data\":\"","data":"aGk/","seq":1}`))
+	assert.Equal(t, "hi?", string(data))
+	assert.Equal(t, `{"subject":"\"data\":\"","data":"","seq":1}`, string(rest))
+	for _, answer := range []string{`{}`, `{"data": "aGk/"}`, `{"data":"aGk\/"}`, `{"data":"aGk/`} {
+		data, rest := cutData([]byte(answer))
+		assert.Nil(t, data)
+		assert.Equal(t, answer, string(rest))
+	}
+}

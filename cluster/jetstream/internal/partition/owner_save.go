@@ -57,9 +57,9 @@ func (o *Owner) WantsSnapshot() bool {
 // waits for one Config.SnapshotAge for each bytesPerAge of its size.
 const (
 	bytesPerAge = 64 << 10
-	// maxAges limits that time. A takeover can add one more SnapshotAge, and
-	// docs/SECURITY.md states the sum.
-	maxAges = 14
+	// maxAges limits that time, because the next owner must read the log since
+	// the snapshot. Each takeover can add one more SnapshotAge.
+	maxAges = 12
 )
 
 // snapshotAge returns how long after savedAt the next snapshot is due.

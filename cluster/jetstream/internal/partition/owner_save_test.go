@@ -57,11 +57,11 @@ func TestTimesOfSnapshots(t *testing.T) {
 	}{
 		"small":       {bytes: 120e3, minutes: []int{1, 2, 3}},
 		"medium":      {bytes: 330e3, minutes: []int{5, 10, 15}},
-		"large":       {bytes: 2e6, minutes: []int{14, 28}},
-		"failing":     {bytes: 2e6, result: ErrDoubt, minutes: []int{14, 15, 16}},
-		"old log":     {bytes: 2e6, log: logged(10*time.Minute, ping), minutes: []int{4, 18}},
-		"overdue log": {bytes: 2e6, log: logged(14*time.Minute, ping), minutes: []int{1, 15}},
-		"removal":     {bytes: 2e6, log: logged(0, removal), minutes: []int{1, 2, 16}},
+		"large":       {bytes: 2e6, minutes: []int{12, 24}},
+		"failing":     {bytes: 2e6, result: ErrDoubt, minutes: []int{12, 13, 14}},
+		"old log":     {bytes: 2e6, log: logged(10*time.Minute, ping), minutes: []int{2, 14}},
+		"overdue log": {bytes: 2e6, log: logged(12*time.Minute, ping), minutes: []int{1, 13}},
+		"removal":     {bytes: 2e6, log: logged(0, removal), minutes: []int{1, 2, 14}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := successor(t, snapshotOf(c.bytes), c.log...)
