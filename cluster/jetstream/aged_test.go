@@ -128,7 +128,7 @@ type agedPartition struct {
 	last     partition.Message // the newest entry of the log
 	snapshot []byte
 
-	entries, logBytes, savedBytes int
+	entries, logBytes, saves, savedBytes int
 }
 
 // do calls f, and then answers the owner's requests.
@@ -186,6 +186,7 @@ func (p *agedPartition) Append(data []byte, _ uint64) {
 
 func (p *agedPartition) Save(snapshot []byte, _, _ uint64) {
 	p.snapshot = snapshot
+	p.saves++
 	p.savedBytes += len(snapshot)
 	p.later(func() { p.owner.Saved(time.Now(), nil) })
 }

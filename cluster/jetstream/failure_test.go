@@ -281,7 +281,7 @@ func TestRestartOfAll(t *testing.T) {
 	var wg sync.WaitGroup
 	began := time.Now()
 	for _, p := range f.procs {
-		wg.Go(p.leave)
+		wg.Go(func() { p.leave() })
 	}
 	wg.Wait()
 	assert.Less(t, time.Since(began), time.Minute)

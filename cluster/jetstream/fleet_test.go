@@ -344,9 +344,12 @@ func (p *proc) tryStart() error {
 	return nil
 }
 
-// leave closes the process's node and ends the process.
-func (p *proc) leave() {
+// leave closes the process's node and ends the process. It returns how long
+// Node.Close has taken.
+func (p *proc) leave() time.Duration {
+	began := time.Now()
 	resp, err := http.Get("http://" + p.url() + "/close")
+	took := time.Since(began)
 	if err == nil {
 		_ = resp.Body.Close()
 	}
@@ -356,6 +359,7 @@ func (p *proc) leave() {
 		_ = p.cmd.Wait()
 	}
 	p.cmd, p.addr = nil, ""
+	return took
 }
 
 // read reads the process's log. It counts the lines that tests check, and
