@@ -37,8 +37,10 @@ type ownerCheck struct {
 }
 
 // isTaken reports whether a token may have passed from account to another.
-// It returns false if the Store fails, or needs more than 100 milliseconds. A
-// cluster needs no check, because one node decides all events of an account.
+// It returns false if the Store fails, or needs more than 100 milliseconds. At
+// the end of a stall, it can first wait as long for the stallGuard.
+//
+// A cluster needs no check, because one node decides all events of an account.
 func (c *ownerCheck) isTaken(ctx context.Context, account string, token push.Key) bool {
 	if c.store == nil || c.holders == nil {
 		return false
@@ -97,11 +99,8 @@ func (c *ownerCheck) read(ctx context.Context, account string, token push.Key) (
 		if slices.ContainsFunc(holders, isOther) {
 			return true, nil
 		}
-		if len(holders) == 0 && !slices.ContainsFunc(all, isOfApp) {
+		if key == token && len(holders) == 0 && !slices.ContainsFunc(all, isOfApp) {
 			return true, nil
-		}
-		if len(holders) > 0 {
-			break // the account itself has the token
 		}
 	}
 	// A token that was only replaced can still reach the right phone.

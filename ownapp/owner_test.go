@@ -190,8 +190,15 @@ func withUpdatedApp(s *setup) {
 }
 
 // Juliet keeps her iPhone, so the tablet's token could be one that she has only
-// replaced.
+// replaced. Her Host's Holders returns her for each token.
 func TestNextUserWithAnotherServiceGetsNothing(t *testing.T) {
+	tooMany := func(s *setup) {
+		holders := s.own.Holders
+		s.own.Holders = func(ctx context.Context, k push.Key) ([]string, error) {
+			accounts, err := holders(ctx, k)
+			return append(accounts, juliet), err
+		}
+	}
 	withJulietInMemory(t, func(t *testing.T, w *world) {
 		tokens := Tokens{Service: serviceFCM, Token: tabletToken}
 		require.NoError(t, w.devices.Register(t.Context(), juliet, "tablet", tokens))
@@ -207,7 +214,7 @@ func TestNextUserWithAnotherServiceGetsNothing(t *testing.T) {
 
 		w.receive(romeo, textHi)
 		w.expect(time.Minute, "aa01 text romeo@example.net")
-	}, withUpdatedApp)
+	}, withUpdatedApp, tooMany)
 }
 
 func TestOverlappingServicesLeaveTokenWithLastUser(t *testing.T) {
