@@ -16,10 +16,11 @@ import (
 
 // excludeAccount excludes an account from the comparison with the recording.
 func (r *Replay) excludeAccount(a *account) {
-	if !a.excluded {
-		a.excluded = true
-		r.incomparable++
+	a.excluded = true
+	if r.incomparable == nil {
+		r.incomparable = make(map[string]bool)
 	}
+	r.incomparable[a.name] = true
 }
 
 // mayHavePending reports whether a registration may have a pending notification

@@ -259,7 +259,7 @@ func reportIncomparable(r *trace.Replay, stderr io.Writer) {
 	if n := r.Incomparable(); n > 0 {
 		warnf(stderr, "%s not compared with what was recorded: "+
 			"a notification was waiting when the recording began, or is older than a restart; "+
-			"what is shown for such an account can be incomplete", are(n, "account"))
+			"what is shown for such an account can be wrong", are(n, "account"))
 	}
 }
 

@@ -117,3 +117,9 @@ func TestRecordingWithRestart(t *testing.T) {
 		})
 	}
 }
+
+func TestAccountCountsOnceAfterSeveralRestarts(t *testing.T) {
+	recording := restart{queuedAfter: []string{"m1"}}.record(t)
+	_, out, _ := command(t, recording+recording, "-summary")
+	assert.Contains(t, out, "1 account is not compared.")
+}
