@@ -76,7 +76,6 @@ func newStory(t *testing.T) *story {
 	s.page.engine, err = push.New(s.pageService.start())
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		assert.Empty(t, s.page.engine.Misuses())
 		assert.NoError(t, s.page.engine.Close(context.Background()))
 		assert.NoError(t, s.host.Close(context.Background()))
 	})
@@ -90,9 +89,7 @@ func (s *story) wait(d time.Duration) {
 	for range d / time.Second {
 		time.Sleep(time.Second)
 		for _, a := range s.apps {
-			if a.isManaged {
-				s.page.tick(s.ctx, a.byHand)
-			}
+			s.page.tick(s.ctx, a.byHand)
 		}
 	}
 	synctest.Wait()
@@ -193,9 +190,15 @@ func (s *story) bind(resource string) *app {
 
 func (s *story) logIn(resource string) *app {
 	a := s.bind(resource)
-	a.isManaged = true
-	a.onHost.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" resume="true" id="1"/>`))
+	a.enableManagement()
 	return a
+}
+
+func (a *app) enableManagement() {
+	a.send(`<enable xmlns="urn:xmpp:sm:3" resume="true"/>`)
+	a.isManaged = true
+	a.written = 0
+	a.onHost.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" resume="true" id="1"/>`))
 }
 
 // send makes the calls that all elements of a client need.
@@ -229,6 +232,13 @@ func (a *app) deliver(m stanza) {
 	a.write(m)
 }
 
+// deliverUnasked is like deliver, but no <r/> follows.
+func (a *app) deliverUnasked(m stanza) {
+	a.page.deliver(a.ctx, a.byHand, m.parsed())
+	a.written++
+	a.onHost.ToClient(pushhost.XML(m.xml))
+}
+
 // write sends or queues a stanza that the page's server has already reported.
 func (a *app) write(m stanza) {
 	a.written++
@@ -242,6 +252,7 @@ func (a *app) requestAck() {
 		return
 	}
 	a.onHost.ToClient(pushhost.XML(`<r xmlns="urn:xmpp:sm:3"/>`))
+	a.page.requested(a.byHand)
 	if !a.hangs {
 		a.acknowledge(a.written)
 	}

@@ -21,6 +21,7 @@ type session struct {
 	jid        string        // the full JID
 	acked      uint32        // the h of the client's last acknowledgement
 	unacked    []push.Stanza // the stanzas since then, oldest first
+	asked      int           // how many of them precede the last <r/>
 	waitStart  time.Time     // when the time for an acknowledgement began
 	overdue    bool          // set while an <r/> has no answer in time
 	hibernated bool
@@ -105,6 +106,7 @@ func (s *server) sent(ctx context.Context, account string, m push.Stanza) {
 }
 
 // message is called for each archived message that an account receives.
+// to includes hibernated sessions, and those that get a carbon copy.
 func (s *server) message(ctx context.Context, account string, m push.Stanza, to []*session) {
 	s.raise(ctx, push.ArchiveAdded{Account: account, Stanza: m})
 	if len(to) == 0 {
@@ -115,7 +117,8 @@ func (s *server) message(ctx context.Context, account string, m push.Stanza, to 
 	}
 }
 
-// unarchived is called for any other message, before deliver or stored.
+// unarchived is called for each other message that an account receives, unless
+// step 7 applies. Call it before deliver or stored.
 func (s *server) unarchived(ctx context.Context, account string, m push.Stanza) {
 	isCall := m.Content == push.ContentCall || m.Content == push.ContentCallEnd
 	s.raise(ctx, push.ArchiveAdded{Account: account, Stanza: m, NotArchived: !isCall})
@@ -126,9 +129,6 @@ func (s *server) stored(ctx context.Context, account string, m push.Stanza) {
 }
 
 func (s *server) deliver(ctx context.Context, c *session, stanza push.Stanza) {
-	if len(c.unacked) == 0 {
-		c.waitStart = time.Now()
-	}
 	c.unacked = append(c.unacked, stanza)
 	switch {
 	case c.hibernated:
@@ -146,15 +146,25 @@ func (s *server) connectionLost(ctx context.Context, c *session) {
 
 // resumed is called with the h of <resume/>, before the queue is sent again.
 func (s *server) resumed(ctx context.Context, c *session, h uint32) error {
+	if c.hibernated { // the loss may have gone unnoticed
+		s.raise(ctx, push.HibernationEnd{Session: c.id})
+	}
 	c.hibernated = false
 	c.waitStart = time.Now()
-	s.raise(ctx, push.HibernationEnd{Session: c.id})
 	return s.acknowledged(ctx, c, h)
 }
 
-// tick is called every second for each session with stream management.
+// requested is called for each <r/> that the server sends.
+func (s *server) requested(c *session) {
+	if c.asked == 0 {
+		c.waitStart = time.Now()
+	}
+	c.asked = len(c.unacked)
+}
+
+// tick is called every second for each session.
 func (s *server) tick(ctx context.Context, c *session) {
-	isWaiting := len(c.unacked) > 0 && !c.hibernated && !c.overdue
+	isWaiting := c.asked > 0 && !c.hibernated && !c.overdue
 	if isWaiting && time.Since(c.waitStart) >= 30*time.Second {
 		s.noAnswer(ctx, c)
 	}
@@ -180,13 +190,16 @@ func (s *server) acknowledged(ctx context.Context, c *session, h uint32) error {
 	}
 	c.acked = h
 	c.unacked = c.unacked[n:]
+	c.asked = max(c.asked-int(n), 0)
 	c.overdue = false
 	s.raise(ctx, push.Acknowledged{Session: c.id, IDs: ids})
 	return nil
 }
 
 func (s *server) heard(ctx context.Context, c *session) error {
-	return s.acknowledged(ctx, c, c.acked+uint32(len(c.unacked)))
+	err := s.acknowledged(ctx, c, uint32(len(c.unacked)))
+	c.acked = 0 // h counts from <enabled/>
+	return err
 }
 
 func (s *server) roomMessage(ctx context.Context, account string, m push.Stanza, in []*session) {

@@ -19,6 +19,7 @@ const (
 	private  = `<private xmlns="urn:xmpp:carbons:2"/>`
 	marker   = `<displayed xmlns="urn:xmpp:chat-markers:0" id=%q/>`
 	reaction = `<reactions xmlns="urn:xmpp:reactions:0" id=%q><reaction>x</reaction></reactions>`
+	presence = `<presence from="romeo@example.net/orchard" to="juliet@example.com"/>`
 	request  = `<presence type="subscribe" from="romeo@example.net" to="juliet@example.com"/>`
 	notice   = `<message from="push.example.net" to="juliet@example.com">
 		<pubsub xmlns="http://jabber.org/protocol/pubsub" node="phone">
@@ -41,10 +42,43 @@ var stories = []struct {
 	want string // the phone's notifications
 	// If reason is set, the page's server sends byHand instead of want.
 	byHand, reason string
+	misuses        []string // the kinds that the page's Engine reports
 }{{
 	name: "the app is open",
 	play: func(s *story) {
 		s.romeoWrites()
+	},
+	want: silence,
+}, {
+	name: "no <r/> follows a presence",
+	play: func(s *story) {
+		s.phone.hangs = true
+		for range 2 {
+			s.romeoWrites()
+			s.phone.deliverUnasked(newStanza(presence))
+			s.wait(5 * time.Second)
+			s.phone.acknowledge(s.phone.written - 1)
+			s.wait(time.Minute)
+		}
+	},
+	want: silence,
+}, {
+	name: "the app gets a stanza before it enables stream management",
+	play: func(s *story) {
+		s.phone.end()
+		again := s.bind("phone")
+		again.deliver(newStanza(presence))
+		again.enableManagement()
+		s.romeoWrites()
+	},
+	want: silence,
+}, {
+	name: "the phone resumes before the server has noticed the loss",
+	play: func(s *story) {
+		s.phone.hangs = true
+		s.romeoWrites()
+		s.phone.hangs = false
+		s.phone.resume()
 	},
 	want: silence,
 }, {
@@ -292,6 +326,16 @@ var stories = []struct {
 	byHand: silence,
 	reason: "The code raises no AckDelayed with Stanza.NotQueued.",
 }, {
+	name: "a sleeping phone gets no carbon copy",
+	play: func(s *story) {
+		s.phone.cut()
+		s.archive(chat(romeo, laptopJID, text), s.logIn("laptop"))
+	},
+	want:    "important at 2s",
+	byHand:  "important at 2s",
+	misuses: []string{"missing-event"},
+	reason:  "The code raises no StanzaQueued with Stanza.NotQueued, so the Engine does.",
+}, {
 	name: "a new session replaces the old one, and never gets its message",
 	play: func(s *story) {
 		s.phone.hangs = true
@@ -329,6 +373,11 @@ func TestServerOfEventsPageRingsLikePushhost(t *testing.T) {
 					want = c.byHand
 				}
 				assert.Equal(t, want, s.pageService.String(), "by hand")
+				var kinds []string
+				for _, m := range s.page.engine.Misuses() {
+					kinds = append(kinds, m.Kind)
+				}
+				assert.Equal(t, c.misuses, kinds, s.page.engine.Misuses())
 			})
 		})
 	}
