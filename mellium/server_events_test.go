@@ -17,6 +17,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushtest"
 )
 
 // This file lets the server of server_test.go raise its events by hand, and
@@ -204,7 +205,8 @@ func TestIntegrationByHand(t *testing.T) {
 		{mistake: "only one AckDelayed", failure: "raise AckDelayed for each further"},
 		{mistake: "no Close when replaced", failure: "raise SessionClose"},
 		{mistake: "Offline for a pending request", failure: "raise Offline only"},
-		{mistake: "a carbon with another ID", failure: "same ID"},
+		{mistake: "a carbon with another ID", hint: "same ID"},
+		{mistake: "HibernationStart after the end", hint: "uses the Engine wrongly"},
 		{mistake: "no timer", hint: "raise AckDelayed"},
 		{mistake: "each stanza restarts the timer", hint: "do not start that time again"},
 		{mistake: "each <a/> stops the timer", hint: "start the timer for AckDelayed again"},
@@ -221,6 +223,7 @@ func TestIntegrationByHand(t *testing.T) {
 		{habit: "archives all"},
 		{habit: "sends a history"},
 		{habit: "slow after a logout"},
+		{habit: "slow after a cut"},
 		{habit: "ends streams"},
 		{habit: "confirms a block"},
 	} {
@@ -228,6 +231,7 @@ func TestIntegrationByHand(t *testing.T) {
 			sm: true, archive: true, stores: true, byHand: true,
 			mistake: c.mistake, habit: c.habit,
 		}
+		b.local = c.habit == "slow after a cut" // Expire would end a forgotten session
 		t.Run(c.mistake+"+"+c.habit, func(t *testing.T) {
 			var f *failures // the cleanup can add to it
 			synctest.Test(t, func(t *testing.T) { f = b.run(t) })
@@ -247,6 +251,23 @@ func TestIntegrationByHand(t *testing.T) {
 	}
 }
 
+// Integration cannot ask an older Engine which sessions it has to end.
+func TestIntegrationWithOlderEngine(t *testing.T) {
+	testenv.Long(t)
+	b := build{
+		sm: true, archive: true, stores: true, byHand: true, local: true,
+		habit: "cuts a silent client",
+	}
+	synctest.Test(t, func(t *testing.T) {
+		var service func([]byte) [][]byte
+		server := b.start(t, func(iq []byte) [][]byte { return service(iq) })
+		pushtest.Integration(t, func(_ testing.TB, f func([]byte) [][]byte) pushtest.Server {
+			service = f
+			return server
+		})
+	})
+}
+
 // TestIntegrationByHandTime expects that the checks of events make Integration
 // at most a quarter longer.
 func TestIntegrationByHandTime(t *testing.T) {
@@ -261,10 +282,9 @@ func TestIntegrationByHandTime(t *testing.T) {
 		})
 		return took
 	}
-	for _, b := range []build{{}, {sm: true}, {archive: true}, {sm: true, archive: true}} {
-		t.Run(fmt.Sprintf("sm=%v,archive=%v", b.sm, b.archive), func(t *testing.T) {
-			b.stores = true
-			b.local = true // Expire would take most of the time
+	for i := range 8 {
+		b := build{sm: i&1 != 0, archive: i&2 != 0, local: i&4 != 0, stores: true}
+		t.Run(fmt.Sprintf("sm=%v,archive=%v,local=%v", b.sm, b.archive, b.local), func(t *testing.T) {
 			withHost := measure(t, b)
 			b.byHand = true
 			byHand := measure(t, b)

@@ -251,6 +251,9 @@ func (s *server) serve(conn net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !slices.Contains(s.clients, c) { // the server has ended the session
+		if s.mistake == "HibernationStart after the end" {
+			s.raise(push.HibernationStart{Session: c.id})
+		}
 		return
 	}
 	if err == nil || !c.managed {

@@ -52,6 +52,10 @@ func (s *story) playChecks() {
 	all := checks
 	if !s.usesPushhost() {
 		all = slices.Concat(eventChecks, checks)
+		s.misusesBefore = make(map[probe.Engine][]push.MisuseStatus)
+		for _, e := range s.started.Engines {
+			s.misusesBefore[e] = e.(withMisuses).Misuses()
+		}
 	}
 	for _, next := range all {
 		s.begin(next.name)
@@ -320,6 +324,9 @@ func checkQueue(c *check) {
 			c.hint("a message for another client's ended session does not ring; " +
 				"raise Offline for each message that is stored from the queue of such a session")
 		}
+		if c.phone.conn == nil {
+			c.server.Resume(c.phone) // an expiry can take long
+		}
 		return
 	}
 	c.phone.Cut()
@@ -349,6 +356,7 @@ func (c *check) storesSilently(limit time.Duration) bool {
 			return false
 		}
 		c.phone.Cut()
+		time.Sleep(quietTime) // a slow server must notice that before the phone resumes
 	}
 	c.logOut(laptop)
 	if c.rings(limit) {

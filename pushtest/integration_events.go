@@ -72,6 +72,12 @@ func checkHanging(c *check) {
 	if !c.canResume {
 		return
 	}
+	// A server may cut a phone that hangs. Only its Engine can then tell logOut
+	// whether a session is left.
+	if !slices.ContainsFunc(c.started.Engines, c.isUsed) {
+		c.Log("newServer has not created the server's Engine, skipped: ", c.name)
+		return
+	}
 	c.hangAfterFirstAck("nurse") // both phones hang at once, which saves time
 	c.phone.Stall()
 	if !c.ringsDuringChat() {
@@ -118,7 +124,7 @@ func (c *check) ringsDuringChat() bool {
 
 // checkCarbon ends the phone's session with an unacknowledged copy (XEP-0280),
 // so that an event contains the copy. If its ID is not that of the message, the
-// Engine counts the message twice, and reports a misuse.
+// Engine reports a misuse, which becomes a hint.
 func checkCarbon(c *check) {
 	if !c.canResume {
 		return
