@@ -145,12 +145,11 @@ func (s *server) connectionLost(ctx context.Context, c *session) {
 }
 
 // resumed is called with the h of <resume/>, before the queue is sent again.
+// If the server has not yet noticed the loss, skip connectionLost.
 func (s *server) resumed(ctx context.Context, c *session, h uint32) error {
-	if c.hibernated { // the loss may have gone unnoticed
-		s.raise(ctx, push.HibernationEnd{Session: c.id})
-	}
 	c.hibernated = false
 	c.waitStart = time.Now()
+	s.raise(ctx, push.HibernationEnd{Session: c.id})
 	return s.acknowledged(ctx, c, h)
 }
 
