@@ -76,6 +76,9 @@ func upgradeAged(t *testing.T, aged *agedPartition, old string) {
 			f.late()
 		}
 	}
+	f.mu.Lock()
+	assert.Zero(t, f.resent, "publishes that the upgrade has repeated")
+	f.mu.Unlock()
 	for _, p := range f.procs {
 		p.awaitSnapshots()
 		p.kill()
@@ -87,7 +90,8 @@ func upgradeAged(t *testing.T, aged *agedPartition, old string) {
 	for _, p := range f.procs {
 		st, err := p.status()
 		require.NoError(t, err)
-		t.Logf("%s has written %d snapshots with %d MB", p.cfg.Name, st.Snapshots, st.SnapshotBytes/1e6)
+		t.Logf("%s has written %d snapshots with %d MB",
+			p.cfg.Name, st.Snapshots, st.SnapshotBytes/1e6)
 		for _, ps := range st.Partitions {
 			accounts += ps.Accounts
 		}

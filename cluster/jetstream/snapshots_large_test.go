@@ -109,6 +109,9 @@ func TestHandoverWaitsForNoTurn(t *testing.T) {
 	n := largeNode(t, newNATS(t))
 	n.saveTurn <- struct{}{}
 	saveAll(t, n)
+	n.startHandOver(t.Context())
+	hasReleased := func() bool { return n.all((*localPartition).idle) }
+	require.Eventually(t, hasReleased, time.Minute, 10*time.Millisecond)
 	replaceNode(t, n)
 }
 
