@@ -240,7 +240,7 @@ func (p *agedPartition) copyFor(number int) []byte {
 		pairs = append(pairs, week.Name(i), name)
 	}
 	state = []byte(strings.NewReplacer(pairs...).Replace(string(state)))
-	// The field State of each account has two lengths, a version and a checksum.
+	// Each account's field State has two lengths, a version and a checksum.
 	for _, field := range bytes.Split(state, []byte("\x01\x05State"))[1:] {
 		_, field = cutNumber(field)
 		size, account := cutNumber(field)
