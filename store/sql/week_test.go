@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"flag"
+	"fmt"
 	"hash/crc32"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/internal/test/week"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -26,6 +28,10 @@ var (
 	weekAccounts = flag.Int("week.accounts", 20, "the number of accounts that TestWeek restarts")
 	weekStop     = flag.Duration("week.stop", time.Minute, "the time that TestWeek gives to Close")
 )
+
+const day = 24 * time.Hour
+
+func xmlf(format string, args ...any) pushhost.XML { return fmt.Appendf(nil, format, args...) }
 
 // TestWeek measures a server whose accounts have had a week of traffic. It is
 // no Benchmark function, because only a test can use virtual time.
@@ -76,20 +82,20 @@ func playWeek(t *testing.T, n int) []agedAccount {
 		written.Add(int64(len(state)))
 		return memory.Keep(ctx, account, state)
 	}
-	people := make(map[string]*person)
+	people := make(map[string]*week.Person)
 	ring := func(_ context.Context, n *push.Notification) error {
-		people[n.Account].ring()
+		people[n.Account].Ring()
 		return nil
 	}
 	host, _ := newAgedHost(t, push.Config{Store: store.Full(), Publisher: push.PublisherFunc(ring)})
 	for i := range n {
-		people[personName(i)] = newPerson(host, i)
+		people[week.Name(i)] = week.NewPerson(host, i)
 	}
 	empty := testenv.Heap()
-	week, end := context.WithCancel(ctx)
+	life, end := context.WithCancel(ctx)
 	var all sync.WaitGroup
 	for _, p := range people {
-		all.Go(func() { p.live(week) })
+		all.Go(func() { p.Live(life) })
 	}
 	for i := range 7 {
 		time.Sleep(day)
@@ -105,15 +111,12 @@ func playWeek(t *testing.T, n int) []agedAccount {
 
 	aged := make([]agedAccount, n)
 	for i := range aged {
-		p := people[personName(i)]
-		assert.Zero(t, p.owed.Load(), "%s has not rung", p.jid)
-		registrations, err := memory.List(ctx, p.jid)
+		p := people[week.Name(i)]
+		assert.False(t, p.IsOwedRing(), "%s has not rung", week.Name(i))
+		registrations, err := memory.List(ctx, week.Name(i))
 		require.NoError(t, err)
 		aged[i].registration = registrations[0]
-		for _, a := range p.apps() {
-			c := pushhost.Client{JID: a.jid, State: a.session.State(), Acked: a.acked, Queue: a.queue}
-			aged[i].clients = append(aged[i].clients, c)
-		}
+		aged[i].clients = p.Clients()
 	}
 	require.NoError(t, host.Close(ctx))
 	snapshots := make(map[string][]byte)
@@ -122,16 +125,16 @@ func playWeek(t *testing.T, n int) []agedAccount {
 		snapshots[k.Account] = k.State
 	}
 	for i := range aged {
-		aged[i].snapshot = snapshots[personName(i)]
+		aged[i].snapshot = snapshots[week.Name(i)]
 	}
 	return aged
 }
 
 // countQueues returns the number of phones with unacknowledged messages. After
 // a restart, they ring twice unless Close has stored their histories.
-func countQueues(people map[string]*person) (n int) {
+func countQueues(people map[string]*week.Person) (n int) {
 	for _, p := range people {
-		if len(p.phone.queue) > 0 {
+		if p.HasQueue() {
 			n++
 		}
 	}
@@ -209,10 +212,10 @@ func newAgedServer(t *testing.T, keep push.KeepMode, aged []agedAccount) *agedSe
 	}
 	store := s.database.fast().open(t, nil)
 	for i := range *weekAccounts {
-		a := aged[i%len(aged)].renamed(personName(i))
+		a := aged[i%len(aged)].renamed(week.Name(i))
 		_, err := store.Enable(ctx, a.registration, 0)
 		require.NoError(t, err)
-		require.NoError(t, store.Keep(ctx, personName(i), a.snapshot))
+		require.NoError(t, store.Keep(ctx, week.Name(i), a.snapshot))
 		a.snapshot = nil
 		s.accounts = append(s.accounts, a)
 	}

@@ -213,6 +213,21 @@ func (p *Person) Ring() {
 	}
 }
 
+// IsOwedRing reports whether the phone has yet to ring for a message.
+func (p *Person) IsOwedRing() bool { return p.owed.Load() != 0 }
+
+// HasQueue reports whether the phone has unacknowledged messages.
+func (p *Person) HasQueue() bool { return len(p.phone.queue) > 0 }
+
+// Clients returns what a server stores to restore the person's sessions.
+func (p *Person) Clients() (list []pushhost.Client) {
+	for _, a := range p.apps() {
+		c := pushhost.Client{JID: a.jid, State: a.session.State(), Acked: a.acked, Queue: a.queue}
+		list = append(list, c)
+	}
+	return list
+}
+
 func (a *app) deliver(stanza pushhost.XML) {
 	a.session.ToClient(stanza)
 	a.queue = append(a.queue, stanza)
