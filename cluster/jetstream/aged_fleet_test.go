@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -56,10 +57,14 @@ func upgradeAged(t *testing.T, aged *agedPartition, old string) {
 	var ws wires
 	f := startAged(t, aged, old, 20, ws.link(t))
 	s := openStreams(t, f.procs[0].dial(), agedPartitions)
+	var purges atomic.Int32
+	defer func() { assert.NotZero(t, purges.Load(), "successful purges") }()
 	_, err := s.conn.Subscribe("$KV.push_snapshots.*.*.0", func(m *nats.Msg) {
 		var p int
 		if _, err := fmt.Sscanf(m.Subject, "$KV.push_snapshots.p%d.", &p); err == nil {
-			_ = s.purgeUnfinished(t.Context(), p, "") // NATS may be electing a leader
+			if s.purgeUnfinished(t.Context(), p, "") == nil { // NATS may be electing a leader
+				purges.Add(1)
+			}
 		}
 	})
 	require.NoError(t, err)

@@ -44,6 +44,8 @@ type storageMonitor struct {
 	// logBytes is the size of the log that its leader has last reported. Only
 	// checkStorage uses it.
 	logBytes uint64
+	// sweeping is set while sweepSnapshots runs.
+	sweeping atomic.Bool
 }
 
 // storageUsage describes a limit of the storage and how much of it is used, in
@@ -241,6 +243,23 @@ func (n *Node) checkStorage(ctx context.Context, log *jetstream.StreamInfo) {
 	for _, l := range n.partitions {
 		l.enqueue(func() { l.owner.Shorten(time.Now()) })
 	}
+	if n.storage.sweeping.CompareAndSwap(false, true) {
+		n.work.Go(n.sweepSnapshots)
+	}
+}
+
+// sweepSnapshots deletes the unfinished snapshots of all partitions, and then
+// pauses. An owner does that when its snapshot has failed. But if the storage
+// refuses even its records, it never begins a snapshot.
+//
+// The latest parts of a killed owner stay until the next owner has written a
+// manifest. If there is no room for that, the operator must raise the limit.
+func (n *Node) sweepSnapshots() {
+	defer n.storage.sweeping.Store(false)
+	for p := range n.partitions {
+		n.purgeOrWarn(p, "")
+	}
+	sleep(n.ctx, timing.ShortenAgain)
 }
 
 // Somebody may edit the streams in NATS while the nodes are running. So each

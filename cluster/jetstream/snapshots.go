@@ -220,11 +220,13 @@ func (w *world) Save(snapshot []byte, batch, record uint64) {
 	if len(snapshot) > chunkBytes { // a part can wait behind those of other nodes
 		write.timeout = timing.AnswerLongest
 	}
+	// If the log can lose messages, the first attempt must not wait for a turn.
+	isUrgent := w.partition.owner.Phase() == partition.PhaseSaving && !w.uncertain
 	waiting, cancel := context.WithCancel(n.ctx)
 	w.skipSave = cancel
 	n.work.Go(func() {
 		defer cancel()
-		if len(snapshot) <= turnBytes {
+		if len(snapshot) <= turnBytes || isUrgent {
 			w.save(write)
 			return
 		}
@@ -256,9 +258,14 @@ func (w *world) save(write *snapshotWrite) {
 	if !errors.Is(err, partition.ErrFenced) {
 		n.log.warn("snapshot was not written", l.p, err)
 	}
-	err = n.purgeUnfinished(n.ctx, l.p, write.abandoned)
+	n.purgeOrWarn(l.p, write.abandoned)
+}
+
+// purgeOrWarn calls purgeUnfinished, and logs its error.
+func (n *Node) purgeOrWarn(p int, abandoned string) {
+	err := n.purgeUnfinished(n.ctx, p, abandoned)
 	if err != nil && n.ctx.Err() == nil {
-		n.log.warn("unfinished snapshots were not deleted", l.p, err)
+		n.log.warn("unfinished snapshots were not deleted", p, err)
 	}
 }
 
@@ -355,6 +362,9 @@ func (s *streams) purgeUnfinished(ctx context.Context, p int, abandoned string) 
 	value, revision, err := s.latest(ctx, timing.AnswerLongest, s.names.snaps, s.names.manifest(p))
 	if err != nil {
 		return err
+	}
+	if revision == 0 {
+		return nil // the partition has never had an owner
 	}
 	var current manifest
 	if err := json.Unmarshal(value, &current); err != nil {

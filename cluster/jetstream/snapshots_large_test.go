@@ -115,13 +115,44 @@ func TestHandoverWaitsForNoTurn(t *testing.T) {
 	replaceNode(t, n)
 }
 
-// The storage is full of the parts of snapshots that have failed.
+func TestRescueWaitsForNoTurn(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	n := largeNode(t, newNATS(t))
+	n.saveTurn <- struct{}{}
+	editStream(t, manage(t, n.conn), "PUSH_LOG", func(c *jetstream.StreamConfig) {
+		c.MaxAge = time.Hour
+	})
+	awaitSnapshots(t, n, largePartitions+1)
+}
+
+// No monitor watches the limit of the bucket, so a failed snapshot makes room.
+func TestFailedSnapshotFreesItsBucket(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	n := largeNode(t, newNATS(t))
+	key := n.names.chunk(0, "1-r0", 0)
+	_, err := n.snaps.Put(t.Context(), key, make([]byte, chunkBytes))
+	require.NoError(t, err)
+	editStream(t, manage(t, n.conn), "KV_push_snapshots", func(c *jetstream.StreamConfig) {
+		c.MaxBytes = (largePartitions + 1) * 610_000
+	})
+	saveAll(t, n)
+	require.Eventually(t, func() bool {
+		ids, err := n.snapshotIDs(t.Context(), 0)
+		return err == nil && !ids["1-r0"]
+	}, time.Minute, 10*time.Millisecond)
+}
+
+// The storage is full of the parts of snapshots that have failed, and the owners
+// cannot try another one.
 func TestJammedStorageFreesItself(t *testing.T) {
 	testenv.Slow(t)
 	testenv.Long(t)
 	t.Parallel()
 	n := largeNode(t, start(t, embedded.Config{MaxBytes: 16 << 20}).Conn())
-	n.saveTurn <- struct{}{} // the node deletes nothing meanwhile
+	n.saveTurn <- struct{}{}
+	n.storage.sweeping.Store(true) // the node deletes nothing meanwhile
 	var err error
 	for i := 0; err == nil && i < 1000; i++ {
 		key := n.names.chunk(i%largePartitions, "1-r1", i)
@@ -129,7 +160,7 @@ func TestJammedStorageFreesItself(t *testing.T) {
 	}
 	require.Equal(t, accountFull, apiError(err), err)
 	require.Eventually(t, n.storage.isMeasuredFull, time.Minute, 10*time.Millisecond)
-	<-n.saveTurn
+	n.storage.sweeping.Store(false)
 	require.NoError(t, handlePatiently(t, n, messageTo(userAccount(0), "m2")))
 	replaceNode(t, n)
 }

@@ -101,6 +101,8 @@ type Owner struct {
 	// inherited is the age that the log had at the takeover. It is zero once
 	// this owner has created a snapshot.
 	inherited time.Duration
+	// erases is set if the newest snapshot has counted for State.erasing.
+	erases bool
 
 	toReplay []Message // the log after the snapshot, during a takeover
 	out      Out       // results that were not passed to World.Show yet

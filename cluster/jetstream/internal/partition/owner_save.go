@@ -40,6 +40,7 @@ func (o *Owner) maybeSave(now time.Time) {
 	o.snapshotBatch = o.state.Seq
 	o.snapshot = o.state.snapshot()
 	o.inherited = 0
+	o.erases = o.state.erasing > 0
 	o.state.erasing = max(o.state.erasing-1, 0)
 	o.pendingInSnapshot = len(o.pending)
 	if o.pendingInSnapshot == 0 && o.flight == nil {
@@ -58,7 +59,8 @@ func (o *Owner) WantsSnapshot() bool {
 const (
 	bytesPerAge = 64 << 10
 	// maxAges limits that time, because the next owner must read the log since
-	// the snapshot. Each takeover can add one more SnapshotAge.
+	// the snapshot. Each takeover can add one more SnapshotAge. After a crash
+	// of all nodes, the Observer gets the decisions of that time again.
 	maxAges = 12
 )
 
@@ -129,6 +131,9 @@ func (o *Owner) Saved(now time.Time, err error) {
 		o.Err = err
 		o.saveFailed = true
 		o.sinceSnapshot++
+		if o.erases && o.state != nil {
+			o.state.erasing = snapshotsToErase
+		}
 	case o.saveFailed:
 		o.Err = nil
 		o.saveFailed = false

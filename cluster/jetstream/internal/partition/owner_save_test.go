@@ -50,18 +50,21 @@ func TestTimesOfSnapshots(t *testing.T) {
 	ping := push.Ping{Account: "romeo"}
 	removal := push.AccountRemoved{Account: "romeo"}
 	for name, c := range map[string]struct {
-		bytes   int
-		log     []Message
-		result  error
-		minutes []int
+		bytes    int
+		log      []Message
+		failures int
+		minutes  []int
 	}{
 		"small":       {bytes: 120e3, minutes: []int{1, 2, 3}},
 		"medium":      {bytes: 330e3, minutes: []int{5, 10, 15}},
 		"large":       {bytes: 2e6, minutes: []int{12, 24}},
-		"failing":     {bytes: 2e6, result: ErrDoubt, minutes: []int{12, 13, 14}},
+		"failing":     {bytes: 2e6, failures: 2, minutes: []int{12, 13, 14, 26}},
 		"old log":     {bytes: 2e6, log: logged(10*time.Minute, ping), minutes: []int{2, 14}},
 		"overdue log": {bytes: 2e6, log: logged(12*time.Minute, ping), minutes: []int{1, 13}},
 		"removal":     {bytes: 2e6, log: logged(0, removal), minutes: []int{1, 2, 14}},
+		"failing removal": {
+			bytes: 2e6, log: logged(0, removal), failures: 1, minutes: []int{1, 2, 3, 15},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := successor(t, snapshotOf(c.bytes), c.log...)
@@ -72,7 +75,11 @@ func TestTimesOfSnapshots(t *testing.T) {
 				o.Message(m.Time, m)
 				if o.saving {
 					minutes = append(minutes, minute)
-					o.Saved(m.Time, c.result)
+					var err error
+					if len(minutes) <= c.failures {
+						err = ErrDoubt
+					}
+					o.Saved(m.Time, err)
 				}
 			}
 			assert.Equal(t, c.minutes, minutes)
