@@ -220,7 +220,8 @@ func (w *world) Save(snapshot []byte, batch, record uint64) {
 	if len(snapshot) > chunkBytes { // a part can wait behind those of other nodes
 		write.timeout = timing.AnswerLongest
 	}
-	// If the log can lose messages, the first attempt must not wait for a turn.
+	// If the log can lose messages, the state is saved without a turn, unless
+	// the last attempt has failed. A snapshot that already waits keeps waiting.
 	isUrgent := w.partition.owner.Phase() == partition.PhaseSaving && !w.uncertain
 	waiting, cancel := context.WithCancel(n.ctx)
 	w.skipSave = cancel

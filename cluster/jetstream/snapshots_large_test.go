@@ -144,8 +144,8 @@ func TestFailedSnapshotFreesItsBucket(t *testing.T) {
 	}, time.Minute, 10*time.Millisecond)
 }
 
-// The storage is full of the parts of snapshots that have failed, and the owners
-// cannot try another one.
+// The storage is full of the parts of snapshots that have failed, and the
+// owners cannot try another one.
 func TestJammedStorageFreesItself(t *testing.T) {
 	testenv.Slow(t)
 	testenv.Long(t)

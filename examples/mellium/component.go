@@ -72,7 +72,7 @@ func (s *server) publishVia(ctx context.Context, n *push.Notification) error {
 	return mellium.Publisher{Session: via.Session}.Publish(ctx, n)
 }
 
-// logInComponent logs in on conn, and sets s.via. If that fails, it closes conn.
+// logInComponent logs in on conn, and sets s.via. On failure, it closes conn.
 func (s *server) logInComponent(conn net.Conn, secret string) error {
 	// As in logIn, a context would be unsafe.
 	conn.SetDeadline(time.Now().Add(loginTimeout))
