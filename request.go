@@ -253,8 +253,7 @@ func checkNode(p *enable.Payload) *stanza.Error {
 	case stanzaxml.CheckText(p.Node) != nil:
 		return badRequest("node is not text")
 	case !p.Push2 && strings.HasPrefix(p.Node, Push2Node):
-		text := "node must not begin with " + Push2Node
-		return newRefusal(stanza.Modify, stanza.NotAcceptable, text)
+		return newRefusal(stanza.Modify, stanza.NotAcceptable, "node begins with "+Push2Node)
 	}
 	return nil
 }
