@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/xmpp-push/push/internal/element"
@@ -17,26 +18,37 @@ const (
 	// bytes. Escaping can make them six times as long, and a receipt can have
 	// the ID twice. The answer is then still smaller than maxStanza.
 	maxRepeated = 16 << 10
-	// maxRepeatedAttrs limits the attributes of a stanza. It leaves room for
-	// those that an answer adds.
+	// maxRepeatedAttrs limits the attributes of an IQ. It leaves room for those
+	// that its reply adds.
 	maxRepeatedAttrs = 60
 )
 
 // isAnswerable reports whether this server could read each answer to st.
 func isAnswerable(st *element.Element) bool {
-	getsNoAnswer := st.Name.Local == "iq" && isReply(st)
-	return getsNoAnswer || isRepeatable(st)
+	return isRepeatable(st) || getsNoAnswer(st)
+}
+
+// getsNoAnswer reports whether st is the reply to an IQ, or a message without
+// content, such as a chat state.
+func getsNoAnswer(st *element.Element) bool {
+	if st.Name.Local == "message" {
+		return !slices.ContainsFunc(st.Children(), isContent)
+	}
+	return st.Name.Local == "iq" && isReply(st)
 }
 
 // isRepeatable reports whether the parts that an answer repeats are small.
 // slixmpp copies the attributes of a request (StanzaBase.reply), and nbxmpp the
 // thread of a message (Message.buildReply). A receipt can name the origin-id.
 func isRepeatable(st *element.Element) bool {
+	if st.Name.Local == "iq" && len(st.Attr) > maxRepeatedAttrs {
+		return false
+	}
 	size := len(st.Child("", "thread").Text()) + len(st.Child(nsStanID, "origin-id").Get("id"))
 	for _, a := range st.Attr {
 		size += len(a.Name.Space) + len(a.Name.Local) + len(a.Value)
 	}
-	return size <= maxRepeated && len(st.Attr) <= maxRepeatedAttrs
+	return size <= maxRepeated
 }
 
 // isReply reports whether st is a stanza of type result or error. st may be

@@ -33,7 +33,6 @@ func TestUnanswerableStanzaIsRefused(t *testing.T) {
 		for _, part := range []string{
 			` id='` + quotes[:maxRepeated] + `'>`,
 			` other='` + quotes + `'>`,
-			attributes(maxRepeatedAttrs) + `>`,
 			`><thread>` + quotes + `</thread>`,
 			`><origin-id xmlns='` + nsStanID + `' id='` + quotes + `'/>`,
 		} {
@@ -44,6 +43,11 @@ func TestUnanswerableStanzaIsRefused(t *testing.T) {
 			_, err := romeo.Receive(w.soon(), isError("policy-violation"))
 			require.NoError(w.t, err, "%.20s", part)
 		}
+		ping := `<iq type='get' id='1' to='` + juliet.JID + `'` + attributes(maxRepeatedAttrs) +
+			`><ping xmlns='urn:xmpp:ping'/></iq>`
+		reply, err := romeo.Ask(w.soon(), ping)
+		w.ok(err)
+		require.NotNil(w.t, reply.Find("policy-violation"))
 	})
 }
 
@@ -92,7 +96,8 @@ func TestTooLargeReplyBecomesAnError(t *testing.T) {
 
 func TestRefusalKeepsStreamOfComponent(t *testing.T) {
 	message := func() *element.Element {
-		return element.New("", "message", "from", gatewayDomain, "to", "juliet@localhost/phone")
+		m := element.New("", "message", "from", gatewayDomain, "to", "juliet@localhost/phone")
+		return m.Add(element.New("urn:xmpp:receipts", "request"))
 	}
 	const policy = "policy-violation"
 	for name, c := range map[string]struct {
