@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
@@ -126,4 +127,16 @@ func TestCutData(t *testing.T) {
 		assert.Nil(t, data)
 		assert.Equal(t, answer, string(rest))
 	}
+}
+
+// FuzzCutData checks that no subject can be taken for the data.
+func FuzzCutData(f *testing.F) {
+	f.Add(`\"data":"aGk/`, []byte("hi"))
+	f.Fuzz(func(t *testing.T, subject string, want []byte) {
+		answer, err := json.Marshal(server.StoredMsg{Subject: subject, Data: want})
+		require.NoError(t, err)
+		data, rest := cutData(answer)
+		assert.Equal(t, string(want), string(data))
+		assert.True(t, json.Valid(rest))
+	})
 }
