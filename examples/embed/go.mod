@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261231113119-f6184584bd82
+require github.com/xmpp-push/push v0.0.0-20261231170328-15232eb1164b
 
 require (
 	golang.org/x/crypto v0.61.0 // indirect

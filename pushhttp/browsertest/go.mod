@@ -6,7 +6,7 @@ require (
 	github.com/chromedp/cdproto v0.162.1
 	github.com/chromedp/chromedp v0.24.8
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261231113119-f6184584bd82
+	github.com/xmpp-push/push v0.0.0-20261231170328-15232eb1164b
 	golang.org/x/net v0.65.0
 )
 

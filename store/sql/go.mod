@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20261231113119-f6184584bd82
+	github.com/xmpp-push/push v0.0.0-20261231170328-15232eb1164b
 	mellium.im/xmpp v0.23.0
 	modernc.org/sqlite v1.64.0
 )
