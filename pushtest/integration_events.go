@@ -134,8 +134,9 @@ func checkCarbon(c *check) {
 	c.writeTo(c.logIn("romeo", "laptop"), laptop.JID(), body)
 }
 
-// checkOffline sends a message of which only Offline notifies. The server may
-// drop that message. Without an archive, the scenarios have tested Offline.
+// checkOffline sends a message that rings only if the server raises Offline.
+// The server may drop that message. Without an archive, the scenarios have
+// tested Offline.
 func checkOffline(c *check) {
 	if !c.hasArchive {
 		return

@@ -46,8 +46,8 @@ func (s *Sent) copyTo(n *push.Notification) {
 	_ = n.Class.UnmarshalText([]byte(s.Class)) // a later version can have other classes
 }
 
-// adoptRepeats corrects the verdicts of d that notify of stanzas of which the
-// recorded server had notified before. It adds these stanzas to a.repeats.
+// adoptRepeats corrects each verdict of d that notifies although the recorded
+// server has skipped its stanzas as repeats. It adds them to a.repeats.
 func (a *account) adoptRepeats(d *push.Decision, recorded *Recorded) {
 	for i := range d.Verdicts {
 		v := &d.Verdicts[i]
