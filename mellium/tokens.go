@@ -115,6 +115,7 @@ func skip(r xml.TokenReader) bool {
 // IDs.
 func AddStanzaID(message pushhost.Tokens, account jid.JID, id string) pushhost.Tokens {
 	account = account.Bare()
+	by := addr.Matcher{JID: account.String()}
 	var result pushhost.Tokens
 	depth := 0
 	forged := false // whether the current child of the message is left out
@@ -123,7 +124,7 @@ func AddStanzaID(message pushhost.Tokens, account jid.JID, id string) pushhost.T
 		case xml.StartElement:
 			depth++
 			if depth == 2 {
-				forged = isStanzaID(t, account)
+				forged = isStanzaID(t, &by)
 			}
 		case xml.EndElement:
 			depth--
@@ -144,7 +145,7 @@ func AddStanzaID(message pushhost.Tokens, account jid.JID, id string) pushhost.T
 }
 
 // isStanzaID reports whether start begins a stanza ID in the name of account.
-func isStanzaID(start xml.StartElement, account jid.JID) bool {
+func isStanzaID(start xml.StartElement, account *addr.Matcher) bool {
 	if start.Name.Local != "stanza-id" {
 		return false
 	}
@@ -154,7 +155,7 @@ func isStanzaID(start xml.StartElement, account jid.JID) bool {
 		return false
 	}
 	return slices.ContainsFunc(start.Attr, func(a xml.Attr) bool {
-		return a.Name.Local == "by" && addr.Same(a.Value, account.String())
+		return a.Name.Local == "by" && account.Matches(a.Value)
 	})
 }
 

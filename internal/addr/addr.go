@@ -170,8 +170,28 @@ func SpelledResource(s string) string {
 	return Resource(Spelled("a/" + s))
 }
 
-// Same reports whether two JIDs have the same prepared form.
+// Same reports whether two JIDs have the same prepared form. In a loop over the
+// parts of a stanza, use a Matcher instead.
 func Same(a, b string) bool { return a == b || Spelled(a) == Spelled(b) }
+
+// A Matcher compares one JID with many others, and prepares it at most once.
+// Otherwise a stanza with a long address and many children would cost the
+// product of the two. A Matcher is not safe for simultaneous use.
+type Matcher struct {
+	JID     string // must not change after the first call of Matches
+	spelled string // Spelled(JID), or "" until it is needed
+}
+
+// Matches returns Same(m.JID, other).
+func (m *Matcher) Matches(other string) bool {
+	if other == m.JID {
+		return true
+	}
+	if m.spelled == "" {
+		m.spelled = Spelled(m.JID)
+	}
+	return Spelled(other) == m.spelled
+}
 
 // These flags describe a byte of a JID. The first three say which parts of a
 // prepared JID can contain the byte.

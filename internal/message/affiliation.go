@@ -10,10 +10,10 @@ import (
 // ReadRevokedNode reads a <pubsub/>, and returns the node for which it gives
 // the account the affiliation "none". The <affiliation/> is a child of the
 // <pubsub/> in XEP-0357 §8, and of an <affiliations/> in XEP-0060 §8.9.4.
-func ReadRevokedNode(r *stanzaxml.Reader, account string) (node string, found bool) {
+func ReadRevokedNode(r *stanzaxml.Reader, account *addr.Matcher) (node string, found bool) {
 	readEntry := func(parentNode string) {
 		isNone := r.Is(nsPubsub, "affiliation") && r.SharedAttr("affiliation") == "none"
-		if isNone && addr.Same(r.SharedAttr("jid"), account) {
+		if isNone && account.Matches(r.SharedAttr("jid")) {
 			node = parentNode
 			found = true
 		}

@@ -117,8 +117,9 @@ func (s *Stanza) EnsureID() {
 // archive is the JID of the archive's account or room. Identify removes other
 // IDs that claim to be from the same archive.
 func (s *Stanza) Identify(archive, id string) {
+	by := addr.Matcher{JID: archive}
 	s.removeOthers(func(e *stanzaxml.Element) bool {
-		return !isStanzaID(e) || !addr.Same(e.Attr("by"), archive)
+		return !isStanzaID(e) || !by.Matches(e.Attr("by"))
 	})
 	stanzaID := stanzaxml.NewElement(nsStanzaID, "stanza-id")
 	stanzaID.SetAttr("by", archive)
