@@ -150,7 +150,7 @@ func (s *Server) discoInfo(iq *element.Element) *element.Element {
 // discoItems answers a disco#items request for the server.
 func (s *Server) discoItems(iq *element.Element) *element.Element {
 	items := element.New(nsDiscoItems, "query")
-	if iq.Get("to") != s.domain || iq.First().Get("node") != "" {
+	if !addr.Same(iq.Get("to"), s.domain) || iq.First().Get("node") != "" {
 		return element.Result(iq, items)
 	}
 	// Siskin looks for uploads only here (HttpFileUploadModule.swift). With the

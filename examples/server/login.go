@@ -9,6 +9,7 @@ import (
 	"net"
 	"strings"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 )
 
@@ -124,7 +125,7 @@ func (s *Server) greet(stream *stream) error {
 		return err
 	}
 	stream.sendHeader(s.domain, newID())
-	if to := head.Get("to"); to != "" && to != s.domain {
+	if to := head.Get("to"); to != "" && !addr.Same(to, s.domain) {
 		stream.close("host-unknown")
 		return fmt.Errorf("a stream to %q", to)
 	}

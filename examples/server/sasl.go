@@ -15,6 +15,7 @@ import (
 	"mellium.im/sasl"
 	"mellium.im/xmpp/jid"
 
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 )
 
@@ -191,7 +192,7 @@ func (ex *saslExchange) identify(user, actFor string) (password []byte) {
 	}
 	ex.name = j.Localpart()
 	a := ex.srv.account(j.String())
-	if a == nil || actFor != "" && actFor != a.jid {
+	if a == nil || actFor != "" && !addr.Same(actFor, a.jid) {
 		return []byte(newID())
 	}
 	ex.acct = a

@@ -106,8 +106,11 @@ func parseValue(text string) (string, error) {
 	}
 	quote := text[:1]
 	value, rest, isClosed := strings.Cut(text[1:], quote)
-	if !isClosed || withoutComment(rest) != "" {
-		return "", errors.New("quotes must enclose the whole value")
+	if !isClosed {
+		return "", fmt.Errorf("quotes must enclose the whole value, but no %s closes them", quote)
+	}
+	if extra := withoutComment(rest); extra != "" {
+		return "", fmt.Errorf("quotes must enclose the whole value, but %.20q follows them", extra)
 	}
 	return value, nil
 }

@@ -38,8 +38,9 @@ func TestSettingsFile(t *testing.T) {
 	for text, want := range map[string]string{
 		"# mine\r\n\r\ngrace=3": "line 3: push: Policy.Grace must be a duration",
 		"grace 3m":              "NAME=VALUE",
-		`stand-in="New`:         "quotes",
-		`stand-in="New" text`:   "quotes",
+		`stand-in="New`:         `no " closes them`,
+		`stand-in="New" text`:   `"text" follows them`,
+		`stand-in="New"; # x`:   `";" follows them`,
 		"stand-in=caf\xe9":      "save the file as UTF-8",
 		"wake-before=9d":        "not shorter",
 	} {
