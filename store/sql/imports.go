@@ -18,12 +18,24 @@ import (
 // listen for changes read everything again. For Filter.Before, the import
 // counts as use.
 func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
-	return s.ImportFrom(ctx, func(yield func(push.Registration, error) bool) {
-		for _, r := range rs {
-			if !yield(r, nil) {
+	defer s.ForgetAll()
+	source := func(yield func(push.Registration, error) bool) {
+		for i := range rs {
+			// After a stalled statement, the caller may be using rs again.
+			if err := ctx.Err(); err != nil {
+				yield(push.Registration{}, err)
+				return
+			}
+			if !yield(rs[i], nil) {
 				return
 			}
 		}
+	}
+	return s.write(ctx, "", func(ctx context.Context, t *tx) error {
+		if err := s.allowBulk(ctx, t.Tx); err != nil {
+			return err
+		}
+		return s.importAll(ctx, t, source)
 	})
 }
 
@@ -33,7 +45,8 @@ func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
 // PostgreSQL, source may take up to ten minutes for a registration.
 //
 // source runs on another goroutine, and a panic there becomes an error.
-// ImportFrom waits for source even after ctx has ended.
+// ImportFrom waits for source even after ctx has ended. So unlike Import, it
+// also waits for a statement that the driver does not cancel.
 func (s *Store) ImportFrom(ctx context.Context, source iter.Seq2[push.Registration, error]) error {
 	defer s.ForgetAll()
 	// write can return before the change does. So busy holds a value while
@@ -54,7 +67,7 @@ func (s *Store) ImportFrom(ctx context.Context, source iter.Seq2[push.Registrati
 	})
 }
 
-// importAll makes the change of ImportFrom in a transaction.
+// importAll makes the change of an import in a transaction.
 func (s *Store) importAll(ctx context.Context, t *tx,
 	source iter.Seq2[push.Registration, error]) error {
 	query := upsert + " WHERE excluded.enabled > {registrations}.enabled"

@@ -33,6 +33,8 @@ type unreal struct {
 	begin, commit func(ctx context.Context, n int) error
 	// query, if not nil, is called for each query.
 	query func()
+	// exec, if not nil, is called for each other statement.
+	exec func(args []driver.Value)
 }
 
 func (u *unreal) Connect(context.Context) (driver.Conn, error) { return &unrealConn{u, nil}, nil }
@@ -78,9 +80,15 @@ func (c *unrealConn) Rollback() error { return nil }
 
 type unrealStmt struct{ u *unreal }
 
-func (unrealStmt) Close() error                               { return nil }
-func (unrealStmt) NumInput() int                              { return -1 }
-func (unrealStmt) Exec([]driver.Value) (driver.Result, error) { return driver.RowsAffected(0), nil }
+func (unrealStmt) Close() error  { return nil }
+func (unrealStmt) NumInput() int { return -1 }
+
+func (s unrealStmt) Exec(args []driver.Value) (driver.Result, error) {
+	if s.u.exec != nil {
+		s.u.exec(args)
+	}
+	return driver.RowsAffected(0), nil
+}
 
 func (s unrealStmt) Query([]driver.Value) (driver.Rows, error) {
 	if s.u.query != nil {
@@ -773,6 +781,28 @@ func TestImportWaitsForSource(t *testing.T) {
 		synctest.Wait()
 		assert.Zero(t, u.commits)
 	})
+}
+
+// A statement stalls, as on a hanging disk. The test takes real time, because
+// package sql waits for the statement with a mutex.
+func TestImportEndsWithContext(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes five seconds")
+	}
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stall, endStall := context.WithTimeout(t.Context(), time.Minute)
+	defer endStall()
+	s := newUnreal(t, &unreal{exec: func(args []driver.Value) {
+		if len(args) > 0 && args[0] == "a" {
+			cancel()
+			<-stall.Done()
+		}
+	}}, SQLite)
+	err := s.Import(ctx, []push.Registration{{Account: "a"}, {Account: "b"}})
+	assert.ErrorIs(t, err, context.Canceled)
+	assert.NoError(t, stall.Err(), "Import has waited for the statement")
 }
 
 // Revive needs the result of a change that may have been committed.
