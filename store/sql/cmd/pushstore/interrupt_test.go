@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	sqlstore "github.com/xmpp-push/push/store/sql"
 )
 
 // A stalledWriter interrupts the command, and blocks until the test ends.
@@ -107,4 +109,41 @@ func TestInterruptSaysWhatHappened(t *testing.T) {
 	} {
 		assert.ErrorContains(t, c.run(ctx, strings.Fields(args)), want, args)
 	}
+}
+
+// The servers must hear of a change that is complete despite an interrupt.
+func TestInterruptAfterChange(t *testing.T) {
+	s := use(t, "push.db")
+	for _, args := range [][]string{
+		{"purge", "-account", juliet},
+		{"delete", juliet, "push.example.net"},
+	} {
+		addDevice(t, s, juliet, "n1", 0)
+		before := lastAnnouncement(t, s)
+		ctx, interrupt := context.WithCancel(t.Context())
+		c := &cli{stdout: interruptingWriter(interrupt), stderr: io.Discard}
+		assert.NoError(t, c.run(ctx, args))
+		assert.Empty(t, must(t, "list"))
+		assert.NotEqual(t, before, lastAnnouncement(t, s), args[0])
+	}
+}
+
+func TestInterruptStalledAfterChange(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes a second")
+	}
+	s := use(t, "push.db")
+	addDevice(t, s, juliet, "n1", 0)
+	before := lastAnnouncement(t, s)
+	ctx, interrupt := context.WithCancel(t.Context())
+	stdout := stalledWriter{t: t, interrupt: interrupt}
+	err := run(ctx, []string{"delete", juliet, "push.example.net"}, stdout, io.Discard)
+	require.ErrorIs(t, err, errAbandoned)
+	assert.NotEqual(t, before, lastAnnouncement(t, s))
+}
+
+func lastAnnouncement(t *testing.T, s *sqlstore.Store) string {
+	mark, err := s.Announced(t.Context())
+	require.NoError(t, err)
+	return mark
 }
