@@ -68,8 +68,9 @@ func (e *Engine) Misuses() []MisuseStatus {
 func (e *Engine) reportMissingEvent(ev Event) {
 	const text = "a message was archived, or sent by a room, for a hibernated session, " +
 		"and neither StanzaQueued nor Offline was raised for it within two seconds; " +
-		"raise StanzaQueued as soon as a stanza is queued for a hibernated session, " +
-		"and HibernationEnd when a session is resumed; " +
+		"if the client is connected, raise HibernationEnd when a session is resumed, " +
+		"and no HibernationStart when its old connection ends after that; " +
+		"if not, raise StanzaQueued as soon as a stanza is queued for a hibernated session; " +
 		"otherwise its device is notified two seconds late"
 	e.misuses.add("missing-event", ofAccount(ev.Subject().Account, text))
 	if s := e.strict; s != nil {
@@ -385,7 +386,8 @@ func (c *eventCheck) checkFields() {
 		if c.session != nil && c.session.hibernated {
 			c.report("hibernation", "session %q hibernates already; "+
 				"raise HibernationEnd when the client resumes it, HibernationStart once for "+
-				"each lost connection, and StanzaQueued for later stanzas", cutID(c.subject.ID))
+				"each lost connection, and StanzaQueued for later stanzas; raise nothing "+
+				"when the old connection of a resumed session ends", cutID(c.subject.ID))
 		}
 	case StanzaQueued:
 		if c.session != nil && !c.session.hibernated {
