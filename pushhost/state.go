@@ -51,7 +51,8 @@ const maxIDBytes = 64
 // again after the restart.
 //
 // Once State has been called, [Host.Close] does not end the session, and State
-// can be called after that. State returns nil if the session has ended.
+// can be called after that. The same holds for a continued session until it is
+// resumed. State returns nil if the session has ended.
 func (s *Session) State() []byte {
 	if s.isOff() {
 		return nil
