@@ -36,7 +36,7 @@ func (s *Session) reportMessage(st push.Stanza) {
 	e := s.queue.last()
 	st = s.account.withNicks(st, s.account.nicksIn)
 	st.ID = s.ensureID(e)
-	st.History = e.message.history
+	st.History = e.message.history || e.isSecondCopy(&st)
 	if s.disconnected {
 		s.account.raise(push.StanzaQueued{Session: s.ID(), Stanza: st})
 	} else {
@@ -126,6 +126,11 @@ func (e *entry) mayBeFromStorage() bool {
 	return isParsed && e.mayAlert && e.message != nil && e.message.id != "" && !e.message.reported
 }
 
+// isSecondCopy reports whether entryOfCopy has silenced the entry's stanza st.
+func (e *entry) isSecondCopy(st *push.Stanza) bool {
+	return e.message != nil && !e.mayAlert && mayAlert(st)
+}
+
 // frozenEntry is an entry that a step can use without account.mu.
 type frozenEntry struct {
 	entry
@@ -163,7 +168,7 @@ func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
 	if st.ID == "" {
 		st.ID = s.idFor(e.number, contentKey(&st))
 	}
-	st.History = st.History || e.history
+	st.History = st.History || e.history || e.isSecondCopy(&st)
 	_, isRequest := e.Element.(*subscription)
 	isAnswered := isRequest && !e.mayAlert
 	return st, !isReply && !isAnswered

@@ -8,9 +8,9 @@ import (
 	"github.com/xmpp-push/push/internal/snapshot"
 )
 
-// A Memory is spread over four sections of a snapshot, because its entries have
-// gained fields with time. The argument device is the index that the Memory has
-// in these sections.
+// A Memory is spread over several sections of a snapshot, because its entries
+// have gained fields with time. The argument device is the index that the
+// Memory has in these sections.
 
 // unreadBit is the flag Unread in a snapshot. It is one of a hash's SpareBits.
 const unreadBit = 1
@@ -117,6 +117,22 @@ func (m *Memory) CodeRejected(c *snapshot.Codec, device int) {
 	i := 0
 	for s := range m.All() {
 		c.Flag(&s.Rejected, device, i)
+		i++
+	}
+}
+
+// CodeFlag codes one flag of each entry. Neighbours usually agree, so it lists
+// the entries at which the flag changes.
+func (m *Memory) CodeFlag(c *snapshot.Codec, device int, flag Flags) {
+	isSet := false
+	i := 0
+	for s := range m.All() {
+		if c.Entry(device, s.Has(flag) != isSet, i) {
+			isSet = !isSet
+		}
+		if isSet && c.Reading() {
+			s.Flags |= flag
+		}
 		i++
 	}
 }

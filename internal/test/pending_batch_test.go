@@ -228,8 +228,8 @@ func TestCarriedForTigase(t *testing.T) {
 	a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "m2", `<body>Rosaline</body>`)})
 	a.raiseLater(Offline{Account: juliet, Stanza: stanzaWithXML(t, "m3", correction)})
 	n := a.begin()
-	require.Len(t, n.Carried, 1)
-	assert.Equal(t, "Juliet", n.Carried[0].Stanza.Body)
+	require.Len(t, n.Carried, 2) // the payload shows the last
+	assert.Equal(t, "Juliet", n.Carried[1].Stanza.Body)
 }
 
 const (
