@@ -28,7 +28,7 @@ func isWellFormed(start xml.StartElement) bool {
 			return false
 		}
 	}
-	return !repeatsAttribute(start.Attr)
+	return !stanzaxml.RepeatsAttribute(start.Attr)
 }
 
 // isValidName reports whether a name is valid without the prefix that a decoder
@@ -92,23 +92,4 @@ func withoutReserved(e pushhost.Tokens) pushhost.Tokens {
 	}
 	rest, _ := xmlstream.ReadAll(xmlstream.RemoveElement(isReserved)(e[1:].TokenReader()))
 	return append(e[:1], rest...)
-}
-
-// repeatsAttribute reports whether two attributes have the same name.
-func repeatsAttribute(attrs []xml.Attr) bool {
-	const few = 16 // for more attributes, a map avoids quadratic time
-	if len(attrs) > few {
-		names := make(map[xml.Name]bool, len(attrs))
-		for _, a := range attrs {
-			names[a.Name] = true
-		}
-		return len(names) < len(attrs)
-	}
-	for i, a := range attrs {
-		hasName := func(other xml.Attr) bool { return other.Name == a.Name }
-		if slices.ContainsFunc(attrs[:i], hasName) {
-			return true
-		}
-	}
-	return false
 }

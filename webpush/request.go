@@ -3,7 +3,7 @@ package webpush
 import (
 	"bytes"
 	"encoding/xml"
-	"fmt"
+	"errors"
 	"strings"
 
 	"mellium.im/xmpp/stanza"
@@ -127,6 +127,9 @@ func convertRequest(data []byte) (*request, error) {
 		return nil, err
 	}
 	iq, err := stanzaxml.ParseElement(data)
+	if errors.Is(err, stanzaxml.ErrGrowth) {
+		return nil, err
+	}
 	if err != nil || len(iq.Children()) == 0 {
 		return nil, nil // push.ParseRequest returns the error
 	}
@@ -152,7 +155,7 @@ func convertRequest(data []byte) (*request, error) {
 		return nil, nil
 	}
 	if iq.GrowsTooMuch() {
-		return nil, fmt.Errorf("%w: too many uses of long namespaces", push.ErrStanza)
+		return nil, stanzaxml.ErrGrowth
 	}
 	r.iq = iq.Append(nil)
 	return r, nil

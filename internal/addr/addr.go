@@ -73,21 +73,29 @@ func Routed(s string) (string, error) {
 	if err == nil {
 		return p, nil
 	}
+	if p, ok := lowerIfRouted(s); ok {
+		return p, nil
+	}
+	return "", err
+}
+
+// lowerIfRouted implements Routed for an address that Parse has refused.
+func lowerIfRouted(s string) (lower string, ok bool) {
 	bare, resource, hasResource := strings.Cut(s, "/")
 	local, domain, hasLocal := strings.Cut(bare, "@")
 	if !hasLocal {
 		domain = local
 	}
 	if hasLocal && !isRoutedPart(local, localByte) {
-		return "", err
+		return "", false
 	}
 	if !isRoutedPart(domain, domainByte) || slices.Contains(strings.Split(domain, "."), "") {
-		return "", err
+		return "", false
 	}
 	if hasResource && !isResourceText(resource) {
-		return "", err
+		return "", false
 	}
-	return strings.Clone(strings.ToLower(bare) + s[len(bare):]), nil
+	return strings.Clone(strings.ToLower(bare) + s[len(bare):]), true
 }
 
 // isRoutedPart reports whether servers route a local part or a domain. The
@@ -122,11 +130,19 @@ func Spelled(s string) string {
 	if p, err := Parse(s); err == nil {
 		return p
 	}
-	if p, err := Routed(s); err == nil {
+	if p, ok := lowerIfRouted(s); ok {
 		return p
 	}
 	return s
 }
+
+// maxKept is more than the length of any result of Routed, in bytes.
+const maxKept = 4096
+
+// Kept is like Spelled, for an unchecked address that a queue or an event will
+// contain. It cuts off a text that is too long for an address. The result then
+// ends with an ellipsis, so that it cannot be somebody else's address.
+func Kept(s string) string { return words.Cut(Spelled(s), maxKept) }
 
 // isPlain is a quick check that recognises most prepared JIDs. If it returns
 // true, s is certainly in prepared form. This is the case if s is ASCII, and

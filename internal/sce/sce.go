@@ -35,6 +35,9 @@ type Stanza struct {
 // Parse parses a stanza. Its error does not contain any part of the stanza.
 func Parse(data []byte) (*Stanza, error) {
 	root, err := stanzaxml.ParseElement(data)
+	if errors.Is(err, stanzaxml.ErrGrowth) {
+		return nil, ErrTooLarge
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -345,6 +348,8 @@ func (s *Stanza) firstBody() (b bodyText) {
 // without returns the text without the fallbacks for the given namespaces.
 func (b bodyText) without(spaces ...string) string {
 	chars := []rune(b.text) // positions count code points (XEP-0426)
+	type span struct{ start, end int }
+	spans := make([]span, 0, 4)
 	for _, fallback := range b.fallbacks {
 		if !slices.Contains(spaces, fallback.Attr("for")) {
 			continue
@@ -353,8 +358,17 @@ func (b bodyText) without(spaces ...string) string {
 			start := position(part.Attr("start"), 0, len(chars))
 			end := position(part.Attr("end"), len(chars), len(chars))
 			if part.Name.Local == "body" && start < end {
-				clear(chars[start:end]) // XML cannot contain this character
+				spans = append(spans, span{start: start, end: end})
 			}
+		}
+	}
+	// Thousands of spans can overlap, so each character is cleared only once.
+	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.start, b.start) })
+	cleared := 0
+	for _, s := range spans {
+		if s.end > cleared {
+			clear(chars[max(s.start, cleared):s.end]) // XML cannot contain this character
+			cleared = s.end
 		}
 	}
 	return strings.TrimSpace(strings.ReplaceAll(string(chars), "\x00", ""))

@@ -49,6 +49,9 @@ func ParseElement(data []byte) (*Element, error) {
 	d := xml.NewDecoder(bytes.NewReader(data))
 	var open []*Element
 	var root *Element
+	// hasValidNames reads the namespace of each attribute. A stanza in which
+	// they take more room than this is far beyond the limit of Growth.
+	room := usualSpace*int64(len(data)) + maxExcess
 	for {
 		tok, err := d.Token()
 		if err == io.EOF && root != nil && len(open) == 0 {
@@ -60,7 +63,10 @@ func ParseElement(data []byte) (*Element, error) {
 		switch t := tok.(type) {
 		case xml.StartElement:
 			e := elementOf(t)
+			room -= e.attrSpaces()
 			switch {
+			case room < 0:
+				return nil, ErrGrowth
 			case len(open) >= MaxDepth, root != nil && len(open) == 0, !e.hasValidNames():
 				return nil, errTree
 			case root == nil && IsReserved(e.Name.Space):
@@ -108,15 +114,20 @@ func (e *Element) hasValidNames() bool {
 	if !IsLocalName(e.Name.Local) {
 		return false
 	}
-	for i, a := range e.Attrs {
+	for _, a := range e.Attrs {
 		if !IsLocalName(a.Name.Local) {
 			return false
 		}
-		if slices.ContainsFunc(e.Attrs[:i], func(b xml.Attr) bool { return b.Name == a.Name }) {
-			return false
-		}
 	}
-	return true
+	return !RepeatsAttribute(e.Attrs)
+}
+
+// attrSpaces returns the total length of the namespaces of e's attributes.
+func (e *Element) attrSpaces() (total int64) {
+	for _, a := range e.Attrs {
+		total += int64(len(a.Name.Space))
+	}
+	return total
 }
 
 // Attr returns the value of an attribute without a namespace, or "".

@@ -1,5 +1,7 @@
 package stanzaxml
 
+import "fmt"
+
 // This file limits how much a stanza grows when it is written again. Its sender
 // can declare a long namespace once, and use it in thousands of names. A writer
 // does not know the sender's prefixes, so it repeats the namespace.
@@ -15,6 +17,9 @@ const (
 	// its sender did. That client would then lose its stream.
 	maxExcess = 16 << 10
 )
+
+// ErrGrowth is the error for a stanza that exceeds the limit of Growth.
+var ErrGrowth = fmt.Errorf("%w: too many uses of long namespaces", ErrStanza)
 
 // Growth counts the namespaces that are written for one stanza. Unless
 // TooLarge reports true, the written stanza has at most 30 times its original
@@ -44,6 +49,9 @@ func (e *Element) exceeds(g *Growth, outer string) bool {
 		g.Add(EscapedLen(e.Name.Space))
 	}
 	for _, a := range e.Attrs {
+		if g.TooLarge() {
+			return true
+		}
 		g.Add(EscapedLen(a.Name.Space))
 	}
 	if g.TooLarge() {

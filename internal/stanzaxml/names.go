@@ -2,6 +2,7 @@ package stanzaxml
 
 import (
 	"encoding/xml"
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -58,3 +59,23 @@ func EncodeSeparators(space string) string {
 }
 
 var separators = strings.NewReplacer("}", "%7D", " ", "%20", "\n", "%0A", "\t", "%09", "\r", "%0D")
+
+// RepeatsAttribute reports whether two attributes have the same name. It reads
+// the namespace of each attribute, so the caller must limit their total length.
+func RepeatsAttribute(attrs []xml.Attr) bool {
+	const few = 16 // for more attributes, a map avoids quadratic time
+	if len(attrs) > few {
+		names := make(map[xml.Name]bool, len(attrs))
+		for _, a := range attrs {
+			names[a.Name] = true
+		}
+		return len(names) < len(attrs)
+	}
+	for i, a := range attrs {
+		hasName := func(other xml.Attr) bool { return other.Name == a.Name }
+		if slices.ContainsFunc(attrs[:i], hasName) {
+			return true
+		}
+	}
+	return false
+}

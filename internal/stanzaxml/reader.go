@@ -233,9 +233,14 @@ func (r *Reader) readStart(t xml.StartElement) error {
 		// encoding/xml accepts duplicates, but programs do not agree on which
 		// of the values counts.
 		for _, earlier := range t.Attr[:i] {
-			if earlier.Name == a.Name {
+			if earlier.Name.Local != a.Name.Local {
+				continue
+			}
+			if earlier.Name.Space == a.Name.Space {
 				return errDuplicate
 			}
+			// Two long namespaces could be compared for each of many elements.
+			r.pos += min(len(earlier.Name.Space), len(a.Name.Space))
 		}
 		r.pos += len(a.Name.Local) + len(a.Value)
 		if a.Name.Space == "" {
