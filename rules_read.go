@@ -1,0 +1,234 @@
+package push
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/recent"
+	"github.com/xmpp-push/push/internal/seen"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// This file finds out which messages the user has read. Account.markRead then
+// cancels their notifications.
+
+// A readSign shows that the user has read a chat. A marker names the last
+// message that she has read. A message of her own names none, and reads those
+// that came before it. If she has just sent it, these are all. But its copy in
+// a queue can be hours old, and must leave the answer to it unread.
+//
+// Signs come from handleOwn, handleReflection, handlePrivateMarker and
+// handleDisplayed, all in this file.
+type readSign struct {
+	chat string
+	// upTo is the ID that a marker names. It is empty for other signs.
+	upTo string
+	// session is the session in which the user has read the chat, or nil if it
+	// is unknown. All devices then count as other devices.
+	session *session
+	place   signPlace
+}
+
+// reads reports whether the sign reads a message of its chat. The caller checks
+// that the message does not follow the one that a marker names.
+func (sign *readSign) reads(hash uint64, regs []*registration) bool {
+	p := &sign.place
+	i, inEvent := p.eventOrder[hash]
+	switch {
+	case inEvent && i > p.eventIndex:
+		return false
+	case !sign.needsEvidence():
+		return true
+	case p.arrivedAfter.Has(hash):
+		return false
+	case inEvent:
+		return true
+	}
+	// The host can report a leftover more than once, so it may only seem to
+	// follow the message. That is too little evidence to cancel an alert.
+	isPending := func(r *registration) bool { return r.pace.isPending(hash) }
+	if p.source == signLeftover && slices.ContainsFunc(regs, isPending) {
+		return false
+	}
+	return p.queue != nil && p.queue.hasQueued(hash) || p.arrivedBefore.Has(hash)
+}
+
+// needsEvidence reports whether the sign names no message and may be old. It
+// then reads only the messages that are known to precede it.
+func (sign *readSign) needsEvidence() bool {
+	p := &sign.place
+	mayBeOld := p.source == signQueued || p.source == signLeftover || p.arrivedAfter.Len() > 0
+	return sign.upTo == "" && mayBeOld
+}
+
+// isOn reports whether the user has read the chat on the device of r.
+func (sign *readSign) isOn(r *registration) bool {
+	return sign.session != nil && sign.session.bound == r
+}
+
+// signPlace says where a sign stands among the account's messages. The zero
+// signPlace is after all of them.
+type signPlace struct {
+	source signSource
+	// If the host has reported the original of a copy, these messages arrived
+	// before and after it. Only devices with a session remember that.
+	arrivedBefore, arrivedAfter recent.Deliveries
+	// eventOrder has the index of each stanza of the sign's event, by its hash.
+	// It can be nil. eventIndex is the index of the sign.
+	eventOrder map[uint64]int
+	eventIndex int
+	// queue is the device in whose queue the copy is, or nil.
+	queue *registration
+}
+
+// signSource says how a sign has reached the account.
+type signSource uint8
+
+const (
+	signSent      signSource = iota // the user has just sent it
+	signReflected                   // a room has just sent it back
+	signQueued                      // a copy enters a queue, perhaps late or again
+	signLeftover                    // a copy is unacknowledged, or stored offline
+)
+
+// placeOf returns the place of the stanza st, which has the index i in the
+// current event.
+func (ap *applier) placeOf(st *Stanza, i int) signPlace {
+	p := signPlace{eventOrder: ap.order, eventIndex: i}
+	switch ap.in.event {
+	case onArchiveAdded:
+		p.source = signSent
+	case onGroupchat:
+		p.source = signReflected
+	case onStanzaQueued:
+		p.source = signQueued
+	default:
+		p.source = signLeftover
+	}
+	if ap.session != nil && !st.NotQueued {
+		p.queue = ap.session.bound
+	}
+	for _, r := range ap.acct.regs {
+		if before, after, found := r.deliveries.Cut(ap.acct.hash(st.ID)); found {
+			p.arrivedBefore = before
+			p.arrivedAfter = after
+			break
+		}
+	}
+	return p
+}
+
+// hasQueued reports whether the device was notified of a message that is in its
+// session's queue now, or that it no longer needs. A server keeps the order of
+// a chat (RFC 6120 §10.1), so the next stanza of the queue is newer.
+func (r *registration) hasQueued(hash uint64) bool {
+	s := r.notified.Find(hash)
+	return s != nil && s.Has(seen.Queued|seen.NoRepeat)
+}
+
+// forgetQueue is called when the host may report the device's queue anew.
+func (r *registration) forgetQueue() {
+	for s := range r.notified.All() {
+		s.Flags &^= seen.Queued
+	}
+}
+
+// handleOwn handles a message that the user has sent, or its carbon copy.
+func (a *Account) handleOwn(st *Stanza, place signPlace, now time.Time, e *Effects) {
+	session := a.sessionOf(addr.Resource(st.From))
+	if session != nil && !st.isAutomatic() {
+		session.markActive(now)
+	}
+	if addr.Bare(st.To) == a.jid() || st.To == "" {
+		return
+	}
+	chat := st.conversation(a.jid())
+	if st.makesAcquaintance() && a.anyClientWants(ignoresStrangers) {
+		a.noteWritten(a.shortHash(chat), now)
+	}
+	upTo, reads := st.marksRead()
+	if !reads || st.Content == ContentCallEnd {
+		return
+	}
+	// The stanza may be a private message to an occupant of a room, even if it
+	// lacks the element <x/> that says so (XEP-0045 §7.5).
+	if chat == addr.Bare(st.To) && (a.hasRecent(st.To) || a.isRoom(chat)) {
+		chat = st.To
+	}
+	chat = a.markedChat(chat, upTo, now)
+	a.markRead(readSign{chat: chat, upTo: upTo, session: session, place: place}, now, e)
+}
+
+// ignoresStrangers reports whether a client wants no notifications for messages
+// of strangers.
+func ignoresStrangers(w *wishes.Wishes) bool { return w.IgnoreUnknown }
+
+// handleReflection handles the current stanza st, which the user has sent to a
+// room, and the room has sent back. Only the rules can tell that it is hers.
+//
+// A line that she has written in the network behind a gateway such as slidge
+// does not read the group. It has a <delay/>, and can be older than messages
+// that she has not seen.
+//
+// Limit: Her marker in a room does not wake a phone that shows the alert.
+func (ap *applier) handleReflection(st *Stanza, e *Effects) {
+	// A device that has not acknowledged her line may lack the others too.
+	if ap.in.event == onAckDelayed || ap.in.event == onHibernationStart {
+		ap.acct.noteSkipped(st)
+		return
+	}
+	upTo, reads := st.marksRead()
+	if !reads {
+		return
+	}
+	sign := readSign{chat: st.conversation(ap.in.account), upTo: upTo}
+	sign.place = ap.placeOf(st, ap.index)
+	if sign.place.source == signSent { // the host archives the room's messages
+		sign.place.source = signReflected
+	}
+	ap.acct.markRead(sign, ap.facts.Now, e)
+}
+
+// handlePrivateMarker handles a marker that the user may have sent to her own
+// address in a room. It has the index i in the current event.
+func (ap *applier) handlePrivateMarker(st *Stanza, i int, e *Effects) {
+	if ap.acct.isFromOwnNick(st, i, &ap.facts) {
+		sign := readSign{chat: addr.Bare(st.From), upTo: st.Details.Target, place: ap.placeOf(st, i)}
+		ap.acct.markRead(sign, ap.facts.Now, e)
+	}
+}
+
+// handleDisplayed does the same as markRead, but takes the address of the chat
+// in the form that clients publish. For private messages in a room, this is the
+// occupant's full JID (XEP-0490 §4.1).
+func (a *Account) handleDisplayed(ev Displayed, now time.Time, e *Effects) Reason {
+	chat := addr.Spelled(ev.Chat)
+	bare := addr.Bare(chat)
+	isOccupant := a.hasRecent(chat) || a.isRoom(bare) || a.hasMissingIn(chat)
+	if !isOccupant {
+		chat = bare
+	}
+	chat = a.markedChat(chat, ev.UpTo, now)
+	return a.markRead(readSign{chat: chat, upTo: ev.UpTo, session: a.session(ev.Session)}, now, e)
+}
+
+// markedChat returns the chat that the user has read if the user has sent a
+// marker for the message upTo to the given address. Usually that is the address
+// itself. But if a room has sent the message, and the address can be the user's
+// own address in that room, the result is the room (see isPrivateMarker).
+func (a *Account) markedChat(address, upTo string, now time.Time) string {
+	room, nick, _ := strings.Cut(address, "/")
+	if nick == "" || upTo == "" {
+		return address
+	}
+	if info := a.knownInfo(room, now); info != nil && info.Nick != "" && !info.hasNick(nick) {
+		return address
+	}
+	id := a.shortHash(upTo)
+	if _, found := a.findUnread(room, func(e recent.Entry) bool { return e.RoomID == id }); found {
+		return room
+	}
+	return address
+}
