@@ -18,7 +18,7 @@ type sessionCheck struct {
 	*checker
 	session *Session
 	account string
-	sending atomic.Int32 // the number of calls of ToClient that have not returned
+	sending atomic.Int32 // the number of stanzas for which ToClient has not returned
 
 	// sent contains the last element of ToClient, and the hash of its text.
 	sent     Element
@@ -111,10 +111,15 @@ func (k *sessionCheck) released(closed bool) {
 	})
 }
 
-// toClient checks a call of ToClient. The caller must decrement k.sending when
+// toClient checks a call of ToClient. The caller must call toClientReturns when
 // it returns.
 func (k *sessionCheck) toClient(sent *outgoing) {
-	overlaps := k.sending.Add(1) > 1
+	// Only the order of stanzas matters. The old connection of a resumed session
+	// can get its stream error while the new one gets the queue.
+	overlaps := false
+	if sent.kind != push.KindNonza {
+		overlaps = k.sending.Add(1) > 1
+	}
 	runtime.Gosched() // so that simultaneous calls overlap more often
 	s := k.session
 	data := xmlOf(sent.Element)
@@ -155,6 +160,13 @@ func (k *sessionCheck) toClient(sent *outgoing) {
 		return
 	}
 	k.checkStanza(sent, data)
+}
+
+// toClientReturns is called at the end of ToClient.
+func (k *sessionCheck) toClientReturns(kind push.Kind) {
+	if kind != push.KindNonza {
+		k.sending.Add(-1)
+	}
 }
 
 // checkStanza checks a call of ToClient with a stanza, whose text is data.
