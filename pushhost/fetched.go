@@ -3,6 +3,7 @@ package pushhost
 import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	parts "github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
@@ -42,7 +43,7 @@ func oldMessageIn(account string, e Element, st *push.Stanza) oldMessage {
 	}
 	if r := stanzaxml.Parse(xmlOf(e)); r.Open() {
 		for range r.Named(nsArchive, "result") {
-			old.id = r.Attr("id")
+			old.id = parts.ArchiveID(r.Attr("id"))
 		}
 	}
 	return old
