@@ -19,8 +19,7 @@ import (
 // that came before it. If she has just sent it, these are all. But its copy in
 // a queue can be hours old, and must leave the answer to it unread.
 //
-// Signs come from handleOwn, handleReflection, handlePrivateMarker and
-// handleDisplayed, all in this file.
+// Signs come from handleDisplayed, handleReflection and applyToEarlier.
 type readSign struct {
 	chat string
 	// upTo is the ID that a marker names. It is empty for other signs.
@@ -52,7 +51,14 @@ func (sign *readSign) reads(hash uint64, regs []*registration) bool {
 	if p.source == signLeftover && slices.ContainsFunc(regs, isPending) {
 		return false
 	}
-	return p.queue != nil && p.queue.hasQueued(hash) || p.arrivedBefore.Has(hash)
+	// A queue keeps the order of a chat (RFC 6120 §10.1). So the copy follows the
+	// messages that are in its queue already, or were acknowledged.
+	if p.queue != nil {
+		if s := p.queue.notified.Find(hash); s != nil && s.Has(seen.Queued|seen.NoRepeat) {
+			return true
+		}
+	}
+	return p.arrivedBefore.Has(hash)
 }
 
 // needsEvidence reports whether the sign names no message and may be old. It
@@ -97,12 +103,12 @@ const (
 // current event.
 func (ap *applier) placeOf(st *Stanza, i int) signPlace {
 	p := signPlace{eventOrder: ap.order, eventIndex: i}
-	switch ap.in.event {
-	case onArchiveAdded:
+	switch event := ap.in.event; {
+	case event == onArchiveAdded && addr.Bare(st.From) == ap.in.account:
 		p.source = signSent
-	case onGroupchat:
+	case event == onArchiveAdded, event == onGroupchat:
 		p.source = signReflected
-	case onStanzaQueued:
+	case event == onStanzaQueued:
 		p.source = signQueued
 	default:
 		p.source = signLeftover
@@ -118,21 +124,6 @@ func (ap *applier) placeOf(st *Stanza, i int) signPlace {
 		}
 	}
 	return p
-}
-
-// hasQueued reports whether the device was notified of a message that is in its
-// session's queue now, or that it no longer needs. A server keeps the order of
-// a chat (RFC 6120 §10.1), so the next stanza of the queue is newer.
-func (r *registration) hasQueued(hash uint64) bool {
-	s := r.notified.Find(hash)
-	return s != nil && s.Has(seen.Queued|seen.NoRepeat)
-}
-
-// forgetQueue is called when the host may report the device's queue anew.
-func (r *registration) forgetQueue() {
-	for s := range r.notified.All() {
-		s.Flags &^= seen.Queued
-	}
 }
 
 // handleOwn handles a message that the user has sent, or its carbon copy.
@@ -171,31 +162,15 @@ func ignoresStrangers(w *wishes.Wishes) bool { return w.IgnoreUnknown }
 // A line that she has written in the network behind a gateway such as slidge
 // does not read the group. It has a <delay/>, and can be older than messages
 // that she has not seen.
-//
-// Limit: Her marker in a room does not wake a phone that shows the alert.
 func (ap *applier) handleReflection(st *Stanza, e *Effects) {
 	// A device that has not acknowledged her line may lack the others too.
 	if ap.in.event == onAckDelayed || ap.in.event == onHibernationStart {
 		ap.acct.noteSkipped(st)
 		return
 	}
-	upTo, reads := st.marksRead()
-	if !reads {
-		return
-	}
-	sign := readSign{chat: st.conversation(ap.in.account), upTo: upTo}
-	sign.place = ap.placeOf(st, ap.index)
-	if sign.place.source == signSent { // the host archives the room's messages
-		sign.place.source = signReflected
-	}
-	ap.acct.markRead(sign, ap.facts.Now, e)
-}
-
-// handlePrivateMarker handles a marker that the user may have sent to her own
-// address in a room. It has the index i in the current event.
-func (ap *applier) handlePrivateMarker(st *Stanza, i int, e *Effects) {
-	if ap.acct.isFromOwnNick(st, i, &ap.facts) {
-		sign := readSign{chat: addr.Bare(st.From), upTo: st.Details.Target, place: ap.placeOf(st, i)}
+	if upTo, reads := st.marksRead(); reads {
+		chat := st.conversation(ap.in.account)
+		sign := readSign{chat: chat, upTo: upTo, place: ap.placeOf(st, ap.index)}
 		ap.acct.markRead(sign, ap.facts.Now, e)
 	}
 }

@@ -127,7 +127,7 @@ func (m *Memory) CodeFlag(c *snapshot.Codec, device int, flag Flags) {
 	isSet := false
 	i := 0
 	for s := range m.All() {
-		if c.Entry(device, s.Has(flag) != isSet, i) {
+		if c.Entry(device, s.Has(flag) != isSet, int(flag), i) {
 			isSet = !isSet
 		}
 		if isSet && c.Reading() {
