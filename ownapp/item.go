@@ -82,6 +82,7 @@ func partsOf(n *push.Notification) []part {
 		case kindCallEnd:
 			ends = append(ends, p)
 		default:
+			// Limit: An offline iPhone may get only a quiet one of these.
 			p.Quiet = len(others) > 0
 			others = append(others, p)
 		}
