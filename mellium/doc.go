@@ -38,7 +38,11 @@
 //
 // # Serve a client
 //
-// Limit the login with conn.SetDeadline, and pass context.Background to
+// Limit the bytes that a client can send for its login, and then for each
+// element, as examples/mellium does. mellium keeps a tag or a text of any size
+// in memory, and [Read] can refuse it only after its end.
+//
+// Limit the login's time with conn.SetDeadline, and pass context.Background to
 // mellium. If that context is canceled just after the login, mellium can still
 // interrupt the connection. Keep the address that your function for
 // xmpp.BindCustom returns, because stream.RemoteAddr is only the client's

@@ -106,7 +106,7 @@ func (s *server) accept(listener net.Listener) {
 		}
 		go func() {
 			if err := s.serve(conn); err != nil {
-				log.Printf("client at %v: %v", conn.RemoteAddr(), err)
+				log.Printf("client at %v: %.200v", conn.RemoteAddr(), err)
 			}
 		}()
 	}
@@ -115,7 +115,8 @@ func (s *server) accept(listener net.Listener) {
 // serve serves a client until its connection ends.
 func (s *server) serve(conn net.Conn) error {
 	defer conn.Close()
-	session, addr, err := s.logIn(conn)
+	limited := &limitedConn{Conn: conn, left: maxLogin}
+	session, addr, err := s.logIn(limited)
 	if err != nil {
 		return err
 	}
@@ -127,7 +128,11 @@ func (s *server) serve(conn net.Conn) error {
 	c.Push = s.push.Open(pushhost.Client{JID: addr.String()})
 	defer c.Push.Close()
 	var heard atomic.Bool
-	c.Received = func(pushhost.Tokens) { heard.Store(true) }
+	limited.left = maxElement
+	c.Received = func(pushhost.Tokens) {
+		heard.Store(true)
+		limited.left = maxElement
+	}
 
 	s.addSession(c)
 	defer s.removeSession(c)
@@ -138,6 +143,35 @@ func (s *server) serve(conn net.Conn) error {
 		return s.handleClient(c, t, start)
 	}
 	return c.Serve(xmpp.HandlerFunc(handle))
+}
+
+// These limits are in bytes. The component's stream needs none, because the
+// other server limits the stanzas that it passes on.
+const (
+	// maxLogin limits all that a client sends until it has logged in.
+	maxLogin = 64 << 10
+	// maxDelivered limits a stanza as the server writes it to a client.
+	maxDelivered = 2 * push.MaxStanzaBytes
+	// maxElement limits each element of a client after the login. A client can
+	// return a stanza in an error (RFC 6120 §8.3.1), and escape it differently.
+	// The stanza's sender must not be able to end the client's stream that way.
+	maxElement = 3 * maxDelivered
+)
+
+// A limitedConn fails after a number of bytes. mellium.im/xmpp has no such
+// limit, and keeps a text in memory until it ends.
+type limitedConn struct {
+	net.Conn
+	left int // only the goroutine that reads may change it
+}
+
+func (c *limitedConn) Read(p []byte) (int, error) {
+	if c.left <= 0 {
+		return 0, stream.PolicyViolation
+	}
+	n, err := c.Conn.Read(p)
+	c.left -= n
+	return n, err
 }
 
 // keepAlive pings a client until ctx is done. Each element of the client sets
@@ -255,8 +289,20 @@ func (s *server) handleClient(
 	if !st.to.Domain().Equal(s.domain) {
 		return s.sendRemote(c, st.tokens)
 	}
+	if !isDeliverable(st) {
+		return refuse(c, st.tokens, tooLarge)
+	}
 	s.deliver(st)
 	return nil
+}
+
+// tooLarge is the error for a stanza that the server cannot pass on.
+var tooLarge = stanza.Error{Type: stanza.Modify, Condition: stanza.PolicyViolation}
+
+// isDeliverable reports whether a stanza is small enough for a client.
+func isDeliverable(st routedStanza) bool {
+	size, err := writtenSize(st.tokens)
+	return err == nil && size <= maxDelivered
 }
 
 // setAvailable handles a client's presence, and sends it the offline messages.
