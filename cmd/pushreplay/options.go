@@ -89,7 +89,7 @@ func (o *options) prepare() error {
 		return fmt.Errorf("-zone %q: no such time zone", o.zoneName)
 	}
 	o.zone = zone
-	user, err := addr.Parse(o.user)
+	user, err := addr.Routed(o.user)
 	if err != nil {
 		return fmt.Errorf("-user: %w", err)
 	}

@@ -142,9 +142,9 @@ func (v *textView) describeEvent(e push.Event) string {
 		}
 		return who + " here"
 	case push.Displayed:
-		return who + " " + e.Chat + " up to " + printable(e.UpTo)
+		return who + " " + printable(e.Chat) + " up to " + printable(e.UpTo)
 	case push.ChatChanged:
-		return who + " " + e.Chat
+		return who + " " + printable(e.Chat)
 	default:
 	}
 	return who

@@ -84,7 +84,7 @@ type policyResult struct {
 	sentByClass [push.ClassUrgent + 1]int
 	// delays contains the delays of the notifications that users see.
 	delays []time.Duration
-	// verdicts contains the verdict for each event and device.
+	// verdicts contains the verdicts that have not been compared yet.
 	verdicts map[verdictKey]push.Verdict
 }
 
@@ -147,12 +147,17 @@ func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 	var recorded push.Policy // the last, if the server was restarted
 	before := newPolicyResult(o.user, func(p *push.Policy) { recorded = *p })
 	after := newPolicyResult(o.user, o.policy.apply)
+	var changed changes
 	read := trace.NewReader(src)
 	err := eachRecord(read, o.progress, func(rec *trace.Record) error {
 		if err := before.Step(rec); err != nil {
 			return err
 		}
-		return after.Step(rec)
+		if err := after.Step(rec); err != nil {
+			return err
+		}
+		changed.compare(before, after)
+		return nil
 	})
 	if err != nil {
 		return err
@@ -164,7 +169,7 @@ func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 	o.policy.describe(stdout, recorded)
 	fmt.Fprintf(stdout, "if each notification is accepted at once:\n\n")
 	printTotals(stdout, before, after)
-	printChangedVerdicts(stdout, before, after, o.zone)
+	changed.print(stdout, before, after, o.zone)
 	return nil
 }
 
@@ -181,40 +186,64 @@ func printTotals(w io.Writer, before, after *policyResult) {
 	row("99 % of the messages within", before.delayQuantile(.99), after.delayQuantile(.99))
 }
 
-// printChangedVerdicts prints the devices that only one of two policies
-// notifies of an event, or that only one of them notifies without a delay.
-func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.Location) {
+// changes contains the devices that only one of two policies notifies of an
+// event, or that only one of them notifies without a delay. Its size does not
+// depend on the length of the recording.
+type changes struct {
+	count int
+	first []change // the earliest, at most maxListed, in their order
+}
+
+// A change is a verdict with the recorded policy, and with the new one.
+type change struct {
+	verdictKey
+	was, is push.Verdict
+}
+
+// compare takes the verdicts out of two results, and adds those that differ.
+func (c *changes) compare(before, after *policyResult) {
 	// A device has no verdicts while a policy keeps it from being registered.
-	all := maps.Clone(before.verdicts)
-	maps.Copy(all, after.verdicts)
-	var changed []verdictKey
-	for k := range all {
-		was, is := before.verdicts[k], after.verdicts[k]
-		if is.Notify != was.Notify || is.Waits() != was.Waits() {
-			changed = append(changed, k)
+	for k := range before.verdicts {
+		if _, ok := after.verdicts[k]; !ok {
+			after.verdicts[k] = push.Verdict{Reason: push.ReasonNoRegistration}
 		}
 	}
+	for k, is := range after.verdicts {
+		was := before.verdicts[k]
+		if is.Notify != was.Notify || is.Waits() != was.Waits() {
+			c.add(change{verdictKey: k, was: was, is: is})
+		}
+	}
+	clear(before.verdicts)
+	clear(after.verdicts)
+}
+
+func (c *changes) add(n change) {
+	c.count++
+	i, _ := slices.BinarySearchFunc(c.first, n, func(a, b change) int {
+		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.event, b.event), a.key.Compare(b.key))
+	})
+	c.first = slices.Insert(c.first, i, n)
+	c.first = c.first[:min(len(c.first), maxListed)]
+}
+
+// print prints the changes between two results.
+func (c *changes) print(w io.Writer, before, after *policyResult, zone *time.Location) {
 	sameTotals := before.sentByClass == after.sentByClass &&
 		slices.Equal(before.delays, after.delays) // printTotals has sorted them
-	if len(changed) == 0 && !sameTotals {
+	if c.count == 0 && !sameTotals {
 		fmt.Fprintln(w, "\nEach event notifies the same devices. The totals differ, because "+
 			"notifications\nare sent at other times, and one can stand for several events.")
 		return
 	}
-	slices.SortFunc(changed, func(a, b verdictKey) int {
-		return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.event, b.event), a.key.Compare(b.key))
-	})
-	fmt.Fprintf(w, "\n%s decided otherwise\n", are(len(changed), "notification"))
-	for _, k := range changed[:min(len(changed), maxListed)] {
-		v, ok := after.verdicts[k]
-		if !ok {
-			v.Reason = push.ReasonNoRegistration
-		}
+	fmt.Fprintf(w, "\n%s decided otherwise\n", are(c.count, "notification"))
+	for _, k := range c.first {
+		v := k.is
 		result := "no longer notified"
 		switch {
 		case v.Waits():
 			result = "now delayed"
-		case v.Notify && before.verdicts[k].Notify:
+		case v.Notify && k.was.Notify:
 			result = "no longer delayed"
 		case v.Notify:
 			result = "now notified"
@@ -223,7 +252,7 @@ func printChangedVerdicts(w io.Writer, before, after *policyResult, zone *time.L
 			time.UnixMilli(k.at).In(zone).Format(time.DateTime), printable(k.account),
 			key(k.key.Service, k.key.Node), result, v.Reason.Sentence(), detail(v.Detail))
 	}
-	if more := len(changed) - maxListed; more > 0 {
+	if more := c.count - maxListed; more > 0 {
 		fmt.Fprintf(w, "  and %d more\n", more)
 	}
 }
