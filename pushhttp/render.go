@@ -13,6 +13,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/xmpp-push/push/internal/textfile"
 	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/metrics"
 )
@@ -139,7 +140,7 @@ func (p *Handler) render(
 	var err error
 	if wantsJSON(r) {
 		h.Set("Content-Type", "application/json")
-		enc := json.NewEncoder(&b)
+		enc := json.NewEncoder(textfile.JSONWriter{W: &b})
 		enc.SetIndent("", "  ")
 		err = enc.Encode(data)
 	} else {
