@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
@@ -194,12 +195,16 @@ var (
 	errPrivate  = errors.New(
 		"webpush: the push service's name has no address on the public network",
 	)
+	errLongEndpoint = fmt.Errorf("the endpoint is longer than %d bytes", wishes.MaxClientBytes)
 )
 
 // parseEndpoint parses the address of an endpoint.
 func parseEndpoint(text string) (*url.URL, error) {
+	if len(text) > wishes.MaxClientBytes {
+		return nil, errLongEndpoint
+	}
 	u, err := url.Parse(text)
-	if err != nil || len(text) > wishes.MaxClientBytes {
+	if err != nil {
 		return nil, errEndpoint
 	}
 	if u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.Fragment != "" {

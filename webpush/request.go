@@ -42,9 +42,9 @@ func IsRequest(n xml.Name) bool {
 //   - <push xmlns="p1:push"/> and <disable/>, which web clients for ejabberd's
 //     Business Edition send. Notifications for these clients contain a summary.
 //
-// An endpoint that is not an https address is refused with modify/bad-request.
-// An endpoint at a push service that is not allowed is refused with
-// cancel/not-allowed, here or by the Engine.
+// An endpoint that is not an https address, or exceeds wishes.MaxClientBytes,
+// is refused with modify/bad-request. An endpoint at a push service that is not
+// allowed is refused with cancel/not-allowed, here or by the Engine.
 func (p *Publisher) ParseRequest(session push.SessionID, data []byte) (*push.Request, error) {
 	r, err := convertRequest(data)
 	if err != nil {
@@ -77,6 +77,9 @@ func (p *Publisher) setEndpoint(q *push.Request, ev push.PushEnable, r *request)
 		return
 	}
 	u, err := parseEndpoint(r.endpoint)
+	if err == nil && len(u.String()) > wishes.MaxClientBytes { // escaping has made it longer
+		err = errLongEndpoint
+	}
 	if err != nil {
 		refuse(stanza.Modify, stanza.BadRequest, err.Error())
 		return
