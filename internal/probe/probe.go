@@ -67,3 +67,7 @@ var SetPolicy func(account, policy any)
 // StandIn returns the Policy.StandIn with which a *push.Notification was made.
 // Package push sets this variable.
 var StandIn func(notification any) string
+
+// InRoom reports whether a session of a *push.Account is known to be in a room.
+// Package push sets this variable.
+var InRoom func(account any, session string) bool

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -37,7 +38,7 @@ type localSession struct {
 	extended   bool       // see push.SessionRestored
 	until      time.Time  // HibernationStart.Until
 	inRoom     push.Fact  // HibernationStart.InRoom
-	presence   push.Event // the latest SessionPresence, or nil if it says nothing
+	presence   push.Event // the latest SessionPresence, or nil
 	announced  bool       // the log knows the session
 }
 
@@ -108,6 +109,16 @@ func (l *Local) Nicks(list []string, account, room string) []string {
 func (l *Local) Registered(account string) bool {
 	_, ok := l.registered[Hash(account)]
 	return ok
+}
+
+// RevisionsExcept returns the revisions of the last changes of all accounts
+// with registrations, except for the given accounts.
+func (l *Local) RevisionsExcept(accounts []string) []uint64 {
+	others := maps.Clone(l.registered)
+	for _, account := range accounts {
+		delete(others, Hash(account))
+	}
+	return slices.Collect(maps.Values(others))
 }
 
 // Len returns the number of accounts that have registrations.
@@ -206,7 +217,7 @@ func (l *Local) announceDevice(account, client string) (list []push.Event) {
 // first registration, and a message that is only for it can alert the phone.
 func (l *Local) Presences(account string) (list []push.Event) {
 	for _, s := range l.sessions[account] {
-		if s.presence != nil && !s.hibernated && l.Registered(account) {
+		if s.isAwayOrBusy() && !s.hibernated && l.Registered(account) {
 			list = append(list, s.announce(account, true)...)
 		}
 	}
@@ -223,7 +234,7 @@ func (s *localSession) announce(account string, late bool) []push.Event {
 	s.announced = true
 	ev := s.restored(account)
 	ev.Superseded = late
-	if s.presence == nil {
+	if !s.isAwayOrBusy() {
 		return []push.Event{ev}
 	}
 	return []push.Event{ev, s.presence}
@@ -257,7 +268,7 @@ func (l *Local) apply(ev push.Event, behind bool) (needed bool) {
 		delete(l.sessions, id.Account)
 	case push.SessionPresence:
 		if s != nil {
-			s.setPresence(ev)
+			s.presence = ev
 		}
 	case push.HibernationStart:
 		if s != nil {
@@ -305,11 +316,9 @@ func newRestored(ev push.SessionRestored) *localSession {
 	return s
 }
 
-func (s *localSession) setPresence(ev push.SessionPresence) {
-	s.presence = ev
-	if !ev.Away && !ev.DoNotDisturb {
-		s.presence = nil
-	}
+func (s *localSession) isAwayOrBusy() bool {
+	ev, _ := s.presence.(push.SessionPresence)
+	return ev.Away || ev.DoNotDisturb
 }
 
 func (s *localSession) hibernate(ev push.HibernationStart) {
@@ -382,5 +391,19 @@ func (l *Local) Restored() []push.SessionRestored {
 		return cmp.Or(cmp.Compare(a.Session.Account, b.Session.Account),
 			cmp.Compare(a.Session.ID, b.Session.ID))
 	})
+	return list
+}
+
+// RestoredPresences returns the presences of the sessions that Restored
+// returns. It includes ordinary ones, because the log may lack the end of "do
+// not disturb".
+func (l *Local) RestoredPresences() (list []push.Event) {
+	for _, sessions := range l.sessions {
+		for _, s := range sessions {
+			if s.announced && s.presence != nil {
+				list = append(list, s.presence)
+			}
+		}
+	}
 	return list
 }

@@ -65,12 +65,16 @@ func (e *QueuedEvent) Size() int { return len(e.raw) }
 func NewQueue(me Origin) *Queue { return &Queue{me: me} }
 
 // BeginIncarnation begins another incarnation of the node. No batch may be in
-// flight. The events in first go to the front of the queue, with the given tag.
-// No caller waits for their Decisions.
-func (q *Queue) BeginIncarnation(me Origin, tag any, first []push.SessionRestored) {
+// flight. The sessions and then their presences go to the front of the queue,
+// with the given tag. No caller waits for their Decisions.
+func (q *Queue) BeginIncarnation(me Origin, tag any, sessions []push.SessionRestored,
+	presences ...push.Event) {
 	q.me, q.lastNumber = me, 0
-	list := make([]*QueuedEvent, 0, len(first)+len(q.waiting))
-	for _, ev := range first {
+	list := make([]*QueuedEvent, 0, len(sessions)+len(presences)+len(q.waiting))
+	for _, ev := range sessions {
+		list = append(list, &QueuedEvent{raw: AppendEvent(nil, ev), Tag: tag})
+	}
+	for _, ev := range presences {
 		list = append(list, &QueuedEvent{raw: AppendEvent(nil, ev), Tag: tag})
 	}
 	q.waiting = append(list, q.waiting...)

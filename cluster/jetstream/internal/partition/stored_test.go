@@ -176,6 +176,9 @@ func checkStoredSnapshot(t *testing.T, snapshot []byte) {
 	juliet := s.accounts[storedJuliet]
 	assert.Equal(t, want.accounts[storedJuliet].recent, juliet.recent)
 	require.Len(t, juliet.lost, 1)
+	if juliet.lost[0].Claim == 0 { // earlier commits did not store it
+		want.accounts[storedJuliet].lost[0].Claim = 0
+	}
 	assert.Equal(t, want.accounts[storedJuliet].lost, juliet.lost)
 
 	// The publish to the tablet is repeated, and the message that was left to

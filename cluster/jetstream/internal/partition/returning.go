@@ -1,0 +1,179 @@
+package partition
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/probe"
+)
+
+// This file restores the sessions of a node that comes back after a restart or
+// an outage. Each session gets the place among the sessions of its device that
+// it would have if its node had never been away (rule R1).
+//
+// There are these limits:
+//
+//   - A session counts as the newest if the State does not know it. It may have
+//     begun while its node was cut off, or have been lost for longer than
+//     timing.Lost.
+//   - If the session was resumed on another node while its own node counted as
+//     dead, the returning node pulls it back. It then has the state that this
+//     node reports, until the client connects again.
+//   - A node announces HibernationStart.Until as the host has given it. So the
+//     session ends at that time, even if it was extended.
+
+// lostSession describes a session that was closed because its node seemed dead.
+// Snapshots contain the names of the fields.
+type lostSession struct {
+	At      time.Time
+	Session push.SessionRestored
+	// Claim is the session's push.Account.ClaimNumber. Earlier versions of this
+	// program do not store it, and the session then counts as the oldest.
+	Claim uint32
+}
+
+// maxLost limits account.lost. If the list is full, the oldest session is
+// removed.
+const maxLost = 8
+
+// completeSession changes the event of d, with which a node announces a session
+// as ev. The node knows best whether the session is connected. But the State
+// knows its registration, because the log contains every push-enable.
+func (s *State) completeSession(a *account, ev push.SessionRestored, d *Decided, out *Out) {
+	known, ok := a.findLost(ev.Session.ID)
+	if !ok {
+		h := a.location(ev.Session.ID)
+		status := findSession(a.Status(s.now).Sessions, ev.Session.ID)
+		if h == nil || status == nil {
+			return
+		}
+		known = a.describe(s.now, *h, status)
+	}
+	known.Session.Hibernated = ev.Hibernated
+	known.Session.Extended = ev.Extended
+	known.Session.Until = ev.Until
+	if ev.InRoom == push.FactYes { // a FactNo can be older than a room's message
+		known.Session.InRoom = push.FactYes
+	}
+	s.prepareReturn(a, known, d, out)
+}
+
+// reopenLost is called for an event of an unknown session. Perhaps the session
+// was closed because its node seemed dead. Then it is still open, on the same
+// node or on another one, and reopenLost restores it.
+func (s *State) reopenLost(a *account, d *Decided, out *Out) {
+	id := d.Event.Subject().ID
+	l, ok := a.findLost(id)
+	if !ok {
+		return
+	}
+	a.setLocation(location{ID: id, JID: l.Session.JID, Origin: d.Origin, Since: d.Number})
+	restored := Decided{Number: d.Number, At: s.now, Origin: d.Origin}
+	s.prepareReturn(a, l, &restored, out)
+	s.raiseRestored(a, restored, out)
+}
+
+// prepareReturn gives d the event that restores the session l.
+func (s *State) prepareReturn(a *account, l lostSession, d *Decided, out *Out) {
+	rival := a.rivalOf(l.Session, s.now)
+	ev := l.Session
+	ev.Superseded = a.isSuperseded(l, rival)
+	d.Event = ev
+	d.claim = &l.Claim
+	if ev.Hibernated && !ev.Superseded && rival != nil && !rival.Hibernated {
+		// An older session has stood in for l. The rules would prefer it to a
+		// hibernated one, so l first returns as connected.
+		ev.Hibernated = false
+		s.raiseRestored(a, Decided{Number: d.Number, At: s.now, Event: ev, Origin: d.Origin}, out)
+	}
+}
+
+// raiseRestored decides a SessionRestored that is not in the log.
+func (s *State) raiseRestored(a *account, d Decided, out *Out) {
+	s.handle(a, &d, out)
+	a.noteReplaced(&d)
+	out.Decided = append(out.Decided, d)
+}
+
+// rivalOf returns the other session from which ev could take a registration, or
+// nil.
+func (a *account) rivalOf(ev push.SessionRestored, now time.Time) *push.SessionStatus {
+	device := push.SessionStatus{Client: ev.Client, Resource: addr.Resource(ev.JID)}.Device()
+	for _, o := range a.Status(now).Sessions {
+		if !o.IsBound || o.ID == ev.Session.ID {
+			continue
+		}
+		if ev.IsBound && o.Bound == ev.Bound {
+			return &o
+		}
+		if !ev.IsBound && device != "" && o.Device() == device {
+			return &o
+		}
+	}
+	return nil
+}
+
+// isSuperseded reports whether the session l must return without being bound.
+// The argument rival is the result of rivalOf.
+func (a *account) isSuperseded(l lostSession, rival *push.SessionStatus) bool {
+	if rival != nil && a.ClaimNumber(rival.ID) >= l.Claim {
+		return true
+	}
+	if !l.Session.Superseded {
+		return false
+	}
+	if l.Session.Hibernated || l.Claim == 0 { // with zero, its age is unknown
+		return true
+	}
+	// A connected session takes the place of a newer one that has ended. But
+	// the newer one may only be lost too.
+	isNewer := func(o lostSession) bool {
+		return o.Session.Bound == l.Session.Bound && o.Claim > l.Claim
+	}
+	return slices.ContainsFunc(a.lost, isNewer)
+}
+
+// describe returns the data with which a session can be restored as it is now.
+func (a *account) describe(now time.Time, h location, ss *push.SessionStatus) lostSession {
+	ev := push.SessionRestored{
+		Session:    push.SessionID{Account: a.name, ID: h.ID},
+		JID:        h.JID,
+		Client:     ss.Client,
+		Bound:      ss.Bound,
+		IsBound:    ss.IsBound || ss.Superseded, // in this event, it says that Bound is set
+		Superseded: ss.Superseded,
+		Hibernated: ss.Hibernated,
+		Extended:   ss.Extended,
+	}
+	if probe.InRoom(a.Account, h.ID) {
+		ev.InRoom = push.FactYes
+	}
+	return lostSession{At: now, Session: ev, Claim: a.ClaimNumber(h.ID)}
+}
+
+// rememberLost records a session of a dead node, in case the session is still
+// open.
+func (a *account) rememberLost(now time.Time, h location, ss *push.SessionStatus) {
+	if len(a.lost) >= maxLost {
+		a.lost = a.lost[1:]
+	}
+	a.lost = append(a.lost, a.describe(now, h, ss))
+}
+
+// findLost returns a session that was closed because its node seemed dead.
+func (a *account) findLost(id string) (lostSession, bool) {
+	for _, l := range a.lost {
+		if l.Session.Session.ID == id {
+			return l, true
+		}
+	}
+	return lostSession{}, false
+}
+
+func (a *account) removeLost(id string) {
+	a.lost = slices.DeleteFunc(a.lost, func(l lostSession) bool {
+		return l.Session.Session.ID == id
+	})
+}
