@@ -84,7 +84,7 @@ func TestAloneNotifiesOnce(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	svc := new(double.Publisher)
-	n := join(t, newNATS(t), "a", svc, func(c *Config) { c.Alone = true })
+	n := join(t, restrictedConn(t), "a", svc, func(c *Config) { c.Alone = true })
 	handle(t, n, enable(juliet))
 	alone := newAloneDecider(n) // the node does not report its events
 	defer alone.cancel()
@@ -108,7 +108,7 @@ func TestCloseReportsUnsentOfAlone(t *testing.T) {
 	svc := push.PublisherFunc(func(context.Context, *push.Notification) error {
 		return push.ErrNotReached
 	})
-	n := join(t, newNATS(t), "a", svc, func(c *Config) { c.Alone = true })
+	n := join(t, restrictedConn(t), "a", svc, func(c *Config) { c.Alone = true })
 	handle(t, n, enable(juliet))
 	n.cfg.Conn.Close()
 	_, ok := n.alone.decide(message("m1"), nil)
@@ -122,7 +122,7 @@ func TestCloseReportsUnsentOfAlone(t *testing.T) {
 func TestAloneWithKeepAll(t *testing.T) {
 	t.Parallel()
 	var out double.Log
-	n := join(t, newNATS(t), "a", acceptAll, func(c *Config) {
+	n := join(t, restrictedConn(t), "a", acceptAll, func(c *Config) {
 		c.Alone = true
 		c.Push.Keep = push.KeepAll
 		c.Push.Logger = slog.New(slog.NewTextHandler(&out, nil))
@@ -131,4 +131,71 @@ func TestAloneWithKeepAll(t *testing.T) {
 	require.True(t, ok)
 	n.alone.closeEngine()
 	assert.NotContains(t, out.String(), "Keeper")
+}
+
+// During an outage, the phone rings for Romeo's first message. His second one
+// still waits when Juliet reads both elsewhere. After the outage, the phone
+// must ring only if somebody else has written too.
+func TestChatIsReadWhileAlone(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	s1 := session("s1")
+	text := func(id string) push.ArchiveAdded {
+		m := message(id)
+		m.Stanza.MessageID = id
+		m.Stanza.Type = push.MessageChat
+		m.Stanza.Content = push.ContentText
+		return m
+	}
+	queued := func(st push.Stanza) push.Event { return push.StanzaQueued{Session: s1, Stanza: st} }
+	m1 := text("m1")
+	m2 := text("m2")
+	unarchived := push.Stanza{ID: "m3", From: nurse, To: juliet, Class: push.ClassImportant}
+	read := push.Displayed{Account: juliet, Chat: "romeo@example.net", UpTo: "m2"}
+	for name, c := range map[string]struct {
+		before      push.Event
+		first, then []push.Event
+		alerts      int
+	}{
+		"nothing is left": {
+			before: push.SessionClose{Session: s1},
+			first:  []push.Event{m1},
+			then:   []push.Event{m2, read},
+			alerts: 1,
+		},
+		"another chat is left": {
+			before: push.HibernationStart{Session: s1},
+			first:  []push.Event{m1, queued(m1.Stanza)},
+			then:   []push.Event{m2, queued(m2.Stanza), queued(unarchived), read},
+			alerts: 2,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			svc := new(double.Publisher)
+			n := join(t, restrictedConn(t), "a", svc, func(c *Config) {
+				c.Alone = true
+				c.Push.Policy.MinInterval = 15 * time.Second
+			})
+			logIn(t, n)
+			handle(t, n, c.before)
+			alone := newAloneDecider(n) // the node does not report its events
+			defer alone.cancel()
+			for _, events := range [][]push.Event{c.first, c.then} {
+				for _, ev := range events {
+					_, ok := alone.decide(ev, nil)
+					require.True(t, ok)
+				}
+				awaitSent(t, svc, 1)
+			}
+			for alone.unreported() > 0 {
+				require.True(t, alone.reportOldest(t.Context()))
+			}
+			alone.closeEngine()
+			handle(t, n, enable(juliet)) // waits for the owner
+			isDone := func() bool { return len(n.Waiting()) == 0 }
+			require.Eventually(t, isDone, time.Minute, 10*time.Millisecond)
+			assert.Len(t, svc.Published(), c.alerts)
+		})
+	}
 }

@@ -304,7 +304,7 @@ func (c deadConn) Write(p []byte) (int, error) {
 func TestReconnectsAfterFailedWrite(t *testing.T) {
 	t.Parallel()
 	network := new(deadNetwork)
-	conn := dial(t, ownNATS(t, nil), nats.SetCustomDialer(network),
+	conn := dial(t, restrictedNATS(t, nil), nats.SetCustomDialer(network),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	join(t, conn, "a", acceptAll)
 	network.isDead.Store(true)

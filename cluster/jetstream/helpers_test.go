@@ -6,7 +6,9 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"net/url"
 	"os"
+	"strconv"
 	"testing"
 	"time"
 
@@ -18,6 +20,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/natstest"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/freeport"
@@ -52,27 +55,45 @@ func start(t *testing.T, cfg embedded.Config) *embedded.Server {
 	return s
 }
 
-// ownNATS starts a server with the defaults of NATS, except that it waits
-// longer for a client to log in. change can change its options.
+// restrictedNATS starts a server with the permissions of README.md, and fails
+// the test if it refuses a subject. change can change its options.
+func restrictedNATS(t *testing.T, change func(*server.Options)) *server.Server {
+	t.Helper()
+	return natstest.Restricted(t, "README.md", change)
+}
+
+// restrictedConn returns a connection to a new restrictedNATS.
+func restrictedConn(t *testing.T) *nats.Conn {
+	t.Helper()
+	s := restrictedNATS(t, nil)
+	return dial(t, s, nats.InProcessServer(s))
+}
+
+// threeServers starts a cluster of restrictedNATS, with 100 MB for each.
+func threeServers(t *testing.T) (servers []*server.Server) {
+	var routes []*url.URL
+	for _, addr := range freeAddrs(3) {
+		routes = append(routes, &url.URL{Scheme: "nats", Host: addr})
+	}
+	for i, route := range routes {
+		port, err := strconv.Atoi(route.Port())
+		require.NoError(t, err)
+		s := restrictedNATS(t, func(o *server.Options) {
+			o.ServerName = fmt.Sprint("n", i)
+			o.Cluster = server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: port}
+			o.Routes = routes
+			o.JetStreamMaxStore = 100 << 20
+		})
+		servers = append(servers, s)
+	}
+	return servers
+}
+
+// ownNATS starts a server that permits everything. It is for a test that
+// administers the server, or configures its users.
 func ownNATS(t *testing.T, change func(*server.Options)) *server.Server {
 	t.Helper()
-	o := &server.Options{
-		Host: "127.0.0.1", Port: server.RANDOM_PORT, JetStream: true, StoreDir: t.TempDir(),
-		NoSigs: true, NoLog: true,
-	}
-	if change != nil {
-		change(o)
-	}
-	o.AuthTimeout = time.Minute.Seconds()
-	s, err := server.NewServer(o)
-	require.NoError(t, err)
-	s.Start()
-	require.True(t, s.ReadyForConnections(20*time.Second))
-	t.Cleanup(func() {
-		s.Shutdown()
-		s.WaitForShutdown()
-	})
-	return s
+	return natstest.Start(t, change)
 }
 
 // plain returns a connection to a NATS server without JetStream. The test
@@ -145,7 +166,8 @@ func editStream(t *testing.T, js jetstream.JetStream, name string, change func(*
 	}, 2*time.Minute, 100*time.Millisecond)
 }
 
-// newNATS starts an embedded server, and returns its connection.
+// newNATS starts an embedded server, and returns its connection. It is for a
+// test that edits streams or listens to JetStream. Others use restrictedConn.
 func newNATS(t *testing.T) *nats.Conn {
 	t.Helper()
 	return start(t, embedded.Config{}).Conn()
@@ -198,7 +220,9 @@ func joinErr(t *testing.T, within time.Duration, conn *nats.Conn, name string,
 // only returns the only node of a cluster, which owns all partitions.
 func only(t *testing.T, cfg Config) *Node {
 	t.Helper()
-	cfg.Conn = newNATS(t)
+	if cfg.Conn == nil {
+		cfg.Conn = restrictedConn(t)
+	}
 	cfg.Node = "a"
 	cfg.Push.Host = "example.com"
 	cfg.Push.Publisher = acceptAll
@@ -316,6 +340,10 @@ func session(id string) push.SessionID { return push.SessionID{Account: juliet, 
 // enable gives an account a phone without a session.
 func enable(account string) push.PushEnable {
 	return push.PushEnable{Session: push.SessionID{Account: account}, Key: phone}
+}
+
+func disable(account string) push.PushDisable {
+	return push.PushDisable{Session: push.SessionID{Account: account}, Key: phone}
 }
 
 func message(id string) push.ArchiveAdded { return messageTo(juliet, id) }

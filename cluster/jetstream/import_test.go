@@ -43,7 +43,7 @@ func TestImportFromHangingStore(t *testing.T) {
 		<-t.Context().Done()
 		return nil
 	})
-	n := join(t, newNATS(t), "a", acceptAll)
+	n := join(t, restrictedConn(t), "a", acceptAll)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	done := make(chan error, 1)
@@ -65,7 +65,7 @@ func TestImportFromHangingStore(t *testing.T) {
 // An event that no owner can read would stop its partition for ever.
 func TestUnreadableWishes(t *testing.T) {
 	t.Parallel()
-	n := join(t, newNATS(t), "a", acceptAll)
+	n := join(t, restrictedConn(t), "a", acceptAll)
 	old := push.NewMemoryStore()
 	broken := &wishes.Wishes{Rooms: []wishes.Room{{Room: "room@example.net", Allow: 200}}}
 	r := push.Registration{Account: userAccount(0), Key: phone, Wishes: broken}
@@ -125,7 +125,7 @@ func TestImportAndExport(t *testing.T) {
 	t.Parallel()
 	const accounts = 300
 	svc := new(double.Publisher)
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	a, b := join(t, conn, "a", svc), join(t, conn, "b", svc)
 	old := push.NewMemoryStore()
 	now := time.Now().UTC().Truncate(time.Second)

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/test/double"
 )
@@ -21,9 +20,9 @@ func TestInspectorOfOtherNode(t *testing.T) {
 		t.Skip("starts two nodes")
 	}
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	a := joinInspected(t, srv, "a", new(double.Publisher))
-	b := joinInspected(t, srv, "b", new(double.Publisher))
+	conn := restrictedConn(t)
+	a := joinInspected(t, conn, "a", new(double.Publisher))
+	b := joinInspected(t, conn, "b", new(double.Publisher))
 	require.Eventually(t, func() bool {
 		return len(a.Status().Nodes) == 2 && a.Owner(juliet) == b.Owner(juliet)
 	}, time.Minute, 50*time.Millisecond)

@@ -40,7 +40,7 @@ var (
 // TestEventWithoutRegistration checks that such an event stays on its node.
 func TestEventWithoutRegistration(t *testing.T) {
 	t.Parallel()
-	n := join(t, newNATS(t), "a", acceptAll)
+	n := join(t, restrictedConn(t), "a", acceptAll)
 	// A new node does not know yet that the account has no registrations.
 	require.Eventually(t, func() bool {
 		return handle(t, n, message("m0")).Reason == push.ReasonNoRegistration
@@ -52,7 +52,7 @@ func TestEventWithoutRegistration(t *testing.T) {
 // Engine. Such events do not count as accepted, and cause no panic.
 func TestWrongUse(t *testing.T) {
 	t.Parallel()
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	n := join(t, conn, "a", acceptAll)
 	var nobody *push.Offline
 	for name, ev := range map[string]push.Event{
@@ -112,7 +112,7 @@ func TestWrongUse(t *testing.T) {
 func TestSeveralNodes(t *testing.T) {
 	t.Parallel()
 	svc := new(double.Publisher)
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	var nodes []*Node
 	for i := range 3 {
 		nodes = append(nodes, join(t, conn, fmt.Sprint("n", i), svc))
@@ -161,7 +161,7 @@ func TestJoinAndLeave(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	svc := new(double.Publisher)
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	// The lease must be long enough for a busy machine. Another test covers
 	// nodes that count as dead by mistake.
 	quick := func(c *Config) { c.Push.Policy.MinInterval, c.Lease = -1, 6*time.Second }
@@ -330,7 +330,7 @@ func TestDifferential(t *testing.T) {
 				_, err := e.Handle(t.Context(), ev)
 				require.NoError(t, err)
 			}
-			conn := newNATS(t)
+			conn := restrictedConn(t)
 			var nodes []*Node
 			for i := range 3 {
 				nodes = append(nodes,
@@ -511,7 +511,7 @@ func TestCloseDuringHook(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	end, called := make(chan struct{}), make(chan struct{}, 1)
-	n := join(t, newNATS(t), "a", acceptAll, func(c *Config) {
+	n := join(t, restrictedConn(t), "a", acceptAll, func(c *Config) {
 		c.Push.HookTimeout = 50 * time.Second
 		c.Push.Observer = &push.Observer{Decided: func(uint64, time.Time, push.Event,
 			*push.Decision, time.Duration) {
@@ -558,7 +558,7 @@ func TestCloseWhileAnnouncing(t *testing.T) {
 // TestCloseWhilePinging closes a node that waits for a hanging node.
 func TestCloseWhilePinging(t *testing.T) {
 	t.Parallel()
-	n := join(t, newNATS(t), "a", acceptAll, func(c *Config) { c.Lease = time.Hour })
+	n := join(t, restrictedConn(t), "a", acceptAll, func(c *Config) { c.Lease = time.Hour })
 	pings, err := n.conn.SubscribeSync(n.names.node("b", "here"))
 	require.NoError(t, err)
 	last := &partition.Heartbeat{Origin: partition.Origin{Node: "b", Incarnation: 1}}

@@ -29,7 +29,7 @@ import (
 func TestJoinNameInUse(t *testing.T) {
 	t.Parallel()
 	svc := new(double.Publisher)
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	n := join(t, conn, "a", svc)
 	err := joinErr(t, time.Minute, conn, "a")
 	require.ErrorIs(t, err, ErrName)
@@ -45,7 +45,7 @@ func TestJoinNameInUse(t *testing.T) {
 // from its next event.
 func TestJoinSameNameConcurrently(t *testing.T) {
 	t.Parallel()
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	type joined struct {
 		n   *Node
 		err error
@@ -198,7 +198,7 @@ func TestBeginIncarnationUnderLoad(t *testing.T) {
 func TestClockSetBack(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	account, key := "juliet@example.com", phone

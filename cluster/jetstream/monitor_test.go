@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/url"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -52,7 +50,7 @@ func TestStorageLimit(t *testing.T) {
 	})
 	t.Run("of the server", func(t *testing.T) {
 		t.Parallel()
-		overfill(t, dial(t, ownNATS(t, func(o *server.Options) { o.JetStreamMaxStore = 24 << 20 })))
+		overfill(t, dial(t, restrictedNATS(t, func(o *server.Options) { o.JetStreamMaxStore = 24 << 20 })))
 	})
 }
 
@@ -90,22 +88,7 @@ func overfill(t *testing.T, conn *nats.Conn) {
 func TestLogFitsIntoServers(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	var routes []*url.URL
-	for _, addr := range freeAddrs(3) {
-		routes = append(routes, &url.URL{Scheme: "nats", Host: addr})
-	}
-	var s *server.Server
-	for i, route := range routes {
-		port, err := strconv.Atoi(route.Port())
-		require.NoError(t, err)
-		s = ownNATS(t, func(o *server.Options) {
-			o.ServerName = fmt.Sprint("n", i)
-			o.Cluster = server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: port}
-			o.Routes = routes
-			o.JetStreamMaxStore = 100 << 20
-		})
-	}
-	conn := dial(t, s)
+	conn := dial(t, threeServers(t)[0])
 	join(t, conn, "a", acceptAll)
 	assert.EqualValues(t, 68<<20, logOf(t, conn).CachedInfo().Config.MaxBytes)
 }
@@ -153,7 +136,7 @@ func TestStorageLimitWithLateAnswers(t *testing.T) {
 	testenv.Slow(t)
 	testenv.Long(t)
 	t.Parallel()
-	s := ownNATS(t, nil)
+	s := restrictedNATS(t, nil)
 	require.NoError(t, s.GlobalAccount().UpdateJetStreamLimits(
 		map[string]server.JetStreamAccountLimits{"": {MaxStore: 16 << 20, MaxMemory: -1}}))
 	var answers slowDialer

@@ -27,7 +27,7 @@ import (
 func TestHandOverWhilePublisherHangs(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	svc := new(double.Publisher)
 	hang := &double.Publisher{Reply: func(_ context.Context, n *push.Notification) error {
 		if n.Account == juliet {
@@ -59,7 +59,7 @@ func TestServicesAfterHandOver(t *testing.T) {
 	svc := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
 		return errors.New("not connected")
 	}}
-	n := join(t, newNATS(t), "a", svc, func(c *Config) {
+	n := join(t, restrictedConn(t), "a", svc, func(c *Config) {
 		c.Push.Policy = push.Policy{BreakAfter: 1, ProbeEvery: time.Hour, RetryMin: time.Hour,
 			RetryMax: time.Hour}
 	})
@@ -90,7 +90,7 @@ func TestPartitionRegained(t *testing.T) {
 		<-replies.Done()
 		return nil
 	}}
-	n := join(t, newNATS(t), "a", svc, func(c *Config) { c.Partitions = 1 })
+	n := join(t, restrictedConn(t), "a", svc, func(c *Config) { c.Partitions = 1 })
 	l := n.partitions[0]
 	await := func(what string, condition func() bool) {
 		t.Helper()
@@ -131,7 +131,7 @@ func TestPartitionRegained(t *testing.T) {
 func TestAdvice(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	type advice struct {
 		node    string
 		session push.SessionID
@@ -168,7 +168,7 @@ func TestAdvice(t *testing.T) {
 func TestAdviceToAbsentNode(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	var advised atomic.Bool
 	// With such a long lease, the node sends hardly any other messages.
 	n := join(t, conn, "a", acceptAll, func(c *Config) {

@@ -145,7 +145,7 @@ func (n *countingNode) Handle(ctx context.Context, ev push.Event) (push.Decision
 func TestNoRepeatAfterLeaving(t *testing.T) {
 	t.Parallel()
 	for _, cause := range []error{ErrName, ErrVersion} {
-		n := &countingNode{Node: join(t, newNATS(t), "a", acceptAll)}
+		n := &countingNode{Node: join(t, restrictedConn(t), "a", acceptAll)}
 		host := hostOf(t, n)
 		n.leave(fmt.Errorf("%w: for a test", cause))
 		host.Raise(push.AccountRemoved{Account: juliet})

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/cluster/jetstream/internal/natstest"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/test/double"
@@ -422,7 +423,7 @@ func TestReaderOutdatedReplica(t *testing.T) {
 func TestEnableRepublish(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	n := only(t, Config{Partitions: 4, Lease: time.Second})
+	n := only(t, Config{Conn: newNATS(t), Partitions: 4, Lease: time.Second})
 	edited := n.stream.CachedInfo().Config
 	edited.RePublish, edited.MaxBytes = nil, 1<<30
 	_, err := n.js.UpdateStream(t.Context(), edited)
@@ -491,7 +492,10 @@ func TestLogOfOlderVersion(t *testing.T) {
 func TestReconnects(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	s := ownNATS(t, nil)
+	s := configured(t)
+	// allow_responses permits a reply only on the connection that has received
+	// the request. The other node then asks again.
+	natstest.FailOnRefusal(t, s, `Publish Violation - Subject "_INBOX.`)
 	svc := new(double.Publisher)
 	var conns []*nats.Conn
 	var nodes []*Node

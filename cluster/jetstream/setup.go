@@ -322,6 +322,13 @@ func (s *streams) checkPermissions(ctx context.Context) error {
 		{"$KV." + names.snaps + ".nothing", nil},
 		{"$KV." + names.regs + ".nothing", nil},
 	}
+	// With a domain, nats.go writes keys through its API (kvs.useJSPfx). A
+	// server in that domain removes the prefix before it checks permissions.
+	if s.js.Options().Domain != "" {
+		for _, bucket := range []string{names.snaps, names.regs} {
+			requests = append(requests, request{subject: names.api + "$KV." + bucket + ".nothing"})
+		}
+	}
 	for _, api := range []string{"STREAM.MSG.GET.", "DIRECT.GET."} {
 		for _, stream := range all {
 			requests = append(requests, request{names.api + api + stream, get})

@@ -29,6 +29,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/natstest"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -41,7 +42,7 @@ import (
 // with other copies joins, and logs the difference.
 func TestJoinDifferentSettings(t *testing.T) {
 	t.Parallel()
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	join(t, conn, "a", acceptAll)
 	err := joinErr(t, time.Minute, conn, "b", func(c *Config) { c.Partitions = 16 })
 	require.ErrorIs(t, err, ErrConfig)
@@ -60,7 +61,7 @@ func TestJoinDifferentSettings(t *testing.T) {
 func TestJoinBadConnection(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	c := dial(t, ownNATS(t, func(o *server.Options) { o.JetStream = false }))
+	c := dial(t, restrictedNATS(t, func(o *server.Options) { o.JetStream = false }))
 	err := joinErr(t, 5*time.Second, c, "a") // Join tries until its time is up
 	require.ErrorIs(t, err, ErrUnreachable)
 	assert.ErrorContains(t, err, "NATS has no JetStream, or it is not ready")
@@ -195,13 +196,13 @@ func TestJoinUnsuitableServer(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	err := joinErr(t, 20*time.Second,
-		dial(t, ownNATS(t, func(o *server.Options) { o.MaxPayload = 256 << 10 })), "a")
+		dial(t, restrictedNATS(t, func(o *server.Options) { o.MaxPayload = 256 << 10 })), "a")
 	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "change max_payload")
 	err = joinErr(t, 20*time.Second, start(t, embedded.Config{MaxBytes: 4 << 20}).Conn(), "a")
 	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "the minimum is 16777216")
-	err = joinErr(t, 20*time.Second, dial(t, earlier(t, ownNATS(t, nil), "2.10.29")), "a")
+	err = joinErr(t, 20*time.Second, dial(t, earlier(t, restrictedNATS(t, nil), "2.10.29")), "a")
 	require.ErrorIs(t, err, ErrConfig)
 	assert.ErrorContains(t, err, "the version of NATS is 2.10.29; nodes need 2.11 or later")
 }
@@ -226,7 +227,7 @@ func TestJoinBeforeServerStarts(t *testing.T) {
 		})
 	}()
 	time.Sleep(200 * time.Millisecond)
-	ownNATS(t, func(o *server.Options) { o.Port, o.MaxPayload = addr.Port, 256<<10 })
+	restrictedNATS(t, func(o *server.Options) { o.Port, o.MaxPayload = addr.Port, 256<<10 })
 	err = <-joined
 	require.ErrorIs(t, err, ErrConfig)
 	require.ErrorContains(t, err, "change max_payload")
@@ -272,19 +273,27 @@ func earlier(t *testing.T, s *server.Server, version string) clientURL {
 
 func TestShortDuplicateWindow(t *testing.T) {
 	t.Parallel()
-	s := ownNATS(t, func(o *server.Options) {
+	s := restrictedNATS(t, func(o *server.Options) {
 		o.JetStreamLimits.Duplicates = 500 * time.Millisecond
 	})
 	assert.NoError(t, joinErr(t, time.Minute, dial(t, s), "a"))
 }
 
-// works checks that two nodes can do everything that nodes need: announce
-// registrations, answer requests, hand over partitions, and publish.
+// works checks that two nodes can do everything that nodes need: announce and
+// remove registrations, answer requests, hand over partitions, and publish.
 func works(t *testing.T, connect func() *nats.Conn, change ...func(*Config)) {
 	t.Helper()
 	svc := new(double.Publisher)
 	change = append(change, func(c *Config) { c.SnapshotEvery = 5 })
 	a, b := join(t, connect(), "a", svc, change...), join(t, connect(), "b", svc, change...)
+	for _, end := range []push.Event{
+		disable(juliet),
+		push.AffiliationNone{Account: juliet, Key: phone},
+		push.AccountRemoved{Account: juliet},
+	} {
+		handle(t, a, enable(juliet))
+		handle(t, a, end)
+	}
 	logIn(t, a)
 	for i := range 10 {
 		handle(t, b, message(string(rune('a'+i))))
@@ -309,18 +318,7 @@ func works(t *testing.T, connect func() *nats.Conn, change ...func(*Config)) {
 // are pairs of an old and a new text.
 func configured(t *testing.T, changes ...string) *server.Server {
 	t.Helper()
-	page, err := os.ReadFile("README.md")
-	require.NoError(t, err)
-	_, text, found := strings.Cut(string(page), "```\nauthorization {")
-	require.True(t, found)
-	text, _, _ = strings.Cut(text, "```")
-	for i := 0; i < len(changes); i += 2 {
-		require.Contains(t, text, changes[i])
-		text = strings.ReplaceAll(text, changes[i], changes[i+1])
-	}
-	file := filepath.Join(t.TempDir(), "nats.conf")
-	require.NoError(t, os.WriteFile(file, []byte("authorization {"+text), 0o600))
-	return ownNATS(t, func(o *server.Options) { require.NoError(t, o.ProcessConfigFile(file)) })
+	return ownNATS(t, func(o *server.Options) { natstest.Permit(t, o, "README.md", changes...) })
 }
 
 // TestPermissions checks that the permissions in README.md are sufficient.
@@ -328,21 +326,19 @@ func TestPermissions(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	user := nats.UserInfo("push", "s3cret")
-	t.Run("as written", func(t *testing.T) {
+	t.Run("three replicas", func(t *testing.T) {
 		t.Parallel()
-		s := configured(t)
-		var denied []string
+		servers := threeServers(t)
+		next := 0
 		works(t, func() *nats.Conn {
-			return dial(t, s, user,
-				nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
-					denied = append(denied, err.Error())
-				}))
-		})
-		assert.Empty(t, denied)
+			next++
+			return dial(t, servers[next%len(servers)], user)
+		}, func(c *Config) { c.Replicas = 3 })
 	})
 	t.Run("own inboxes", func(t *testing.T) {
 		t.Parallel()
 		s := configured(t, "_INBOX.>", "_INBOX_push.>")
+		natstest.FailOnRefusal(t, s)
 		works(t, func() *nats.Conn {
 			return dial(t, s, user, nats.CustomInboxPrefix("_INBOX_push"))
 		})
@@ -364,30 +360,74 @@ func TestPermissions(t *testing.T) {
 	})
 }
 
-// TestDomain connects the nodes to a leaf node without JetStream. The hub has
-// JetStream in a domain.
+// TestDomain uses JetStream in a domain, with the permissions of README.md.
 func TestDomain(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
+	const snapshots = "$JS.hub.API.$KV.push_snapshots."
+	const registrations = "$JS.hub.API.$KV.push_registrations."
+	inHub := func(c *Config) { c.Domain = "hub" }
+	t.Run("inside", func(t *testing.T) {
+		t.Parallel()
+		s := restrictedNATS(t, func(o *server.Options) { o.JetStreamDomain = "hub" })
+		works(t, func() *nats.Conn { return dial(t, s) }, inHub)
+	})
+	t.Run("outside", func(t *testing.T) {
+		t.Parallel()
+		s := leafOfHub(t, fmt.Sprintf(`"%s>", "%s>",`, snapshots, registrations))
+		natstest.FailOnRefusal(t, s)
+		works(t, func() *nats.Conn { return dial(t, s) }, inHub)
+	})
+	t.Run("outside without the buckets", func(t *testing.T) {
+		t.Parallel()
+		err := joinErr(t, time.Minute, dial(t, leafOfHub(t, ""), ignoreErrors), "a", inHub)
+		require.ErrorIs(t, err, ErrConfig)
+		assert.ErrorContains(t, err, snapshots)
+		assert.ErrorContains(t, err, registrations)
+	})
+}
+
+// ignoreErrors keeps a connection from printing the errors that a test expects.
+var ignoreErrors = nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})
+
+// leafOfHub starts a server with JetStream in the domain hub, and returns its
+// leaf node. That permits the domain's API, and the subjects in more.
+func leafOfHub(t *testing.T, more string) *server.Server {
 	hub := ownNATS(t, func(o *server.Options) {
-		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", server.RANDOM_PORT
+		o.JetStreamDomain = "hub"
+		o.LeafNode.Host = "127.0.0.1"
+		o.LeafNode.Port = server.RANDOM_PORT
 	})
 	info, err := hub.Varz(nil)
 	require.NoError(t, err)
+	remote := &url.URL{Scheme: "nats", Host: "127.0.0.1:" + strconv.Itoa(info.LeafNode.Port)}
 	leaf := ownNATS(t, func(o *server.Options) {
-		o.JetStream, o.ServerName = false, "leaf"
-		o.LeafNode.Remotes = []*server.RemoteLeafOpts{
-			{URLs: []*url.URL{
-				{Scheme: "nats", Host: net.JoinHostPort("127.0.0.1", strconv.Itoa(info.LeafNode.Port))},
-			}},
-		}
+		natstest.Permit(t, o, "README.md",
+			"$JS.API.", "$JS.hub.API.", "publish: [", "publish: ["+more)
+		o.JetStream = false
+		o.ServerName = "leaf"
+		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{remote}}}
 	})
 	require.Eventually(t, func() bool {
 		return leaf.NumLeafNodes() == 1
 	}, time.Minute, 10*time.Millisecond)
-	works(t, func() *nats.Conn { return dial(t, leaf) }, func(c *Config) {
-		c.Domain = "hub"
-	})
+	return leaf
+}
+
+// The error for an unreadable key of a node says to delete the key.
+func TestJoinAfterKeyWasDeleted(t *testing.T) {
+	t.Parallel()
+	conn := restrictedConn(t)
+	require.NoError(t, joinErr(t, time.Minute, conn, "a"))
+	bucket, err := manage(t, conn).KeyValue(t.Context(), "push_snapshots")
+	require.NoError(t, err)
+	_, err = bucket.PutString(t.Context(), currentKey("a"), "damaged")
+	require.NoError(t, err)
+	require.ErrorContains(t, joinErr(t, time.Minute, conn, "a"), "delete the key")
+	require.NoError(t, bucket.Delete(t.Context(), currentKey("a")))
+	assert.NoError(t, joinErr(t, time.Minute, conn, "a"), "after nats kv del")
+	require.NoError(t, bucket.Purge(t.Context(), currentKey("a")))
+	assert.NoError(t, joinErr(t, time.Minute, conn, "a"), "after nats kv purge")
 }
 
 // TestCredentials connects with credentials over TLS. The account requires a

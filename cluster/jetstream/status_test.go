@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -31,7 +32,7 @@ func TestWaitingAfterTakeover(t *testing.T) {
 	svc := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
 		return errors.New("no answer")
 	}}
-	conn := newNATS(t)
+	conn := restrictedConn(t)
 	quick := func(c *Config) {
 		c.Push.Policy = push.Policy{
 			MinInterval: -1, RetryMin: 50 * time.Millisecond, RetryMax: 200 * time.Millisecond,
@@ -79,7 +80,7 @@ func TestNodeDisabled(t *testing.T) {
 	refusing := push.PublisherFunc(func(context.Context, *push.Notification) error {
 		return &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
 	})
-	n := join(t, newNATS(t), "a", refusing)
+	n := join(t, restrictedConn(t), "a", refusing)
 	for i := range 5 {
 		handle(t, n, enable(userAccount(i)))
 		if i < 3 {
@@ -131,9 +132,9 @@ type inspected struct {
 	pages *pushhttp.Handler
 }
 
-func joinInspected(t *testing.T, srv *embedded.Server, name string, w push.Publisher) inspected {
+func joinInspected(t *testing.T, conn *nats.Conn, name string, w push.Publisher) inspected {
 	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
-	n := join(t, srv.Conn(), name, w, func(c *Config) {
+	n := join(t, conn, name, w, func(c *Config) {
 		c.Push.Observer = history.Observer()
 		c.Push.Policy = push.Policy{
 			RetryMin:   100 * time.Millisecond,
@@ -190,10 +191,10 @@ func TestInspector(t *testing.T) {
 	w := &double.Publisher{Reply: func(context.Context, *push.Notification) error {
 		return fmt.Errorf("%w: the port is closed", push.ErrNotReached)
 	}}
-	srv := start(t, embedded.Config{})
+	conn := restrictedConn(t)
 	nodes := make(map[string]inspected)
 	for _, name := range []string{"a", "b", "c"} {
-		nodes[name] = joinInspected(t, srv, name, w)
+		nodes[name] = joinInspected(t, conn, name, w)
 	}
 	a := nodes["a"].Node
 	var accounts []string

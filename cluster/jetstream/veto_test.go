@@ -45,7 +45,7 @@ func TestHandleWithSlowVetoer(t *testing.T) {
 	defer answer()
 	veto := &slowVetoer{Context: answered}
 	svc := new(double.Publisher)
-	n := join(t, newNATS(t), "a", svc, veto.configure)
+	n := join(t, restrictedConn(t), "a", svc, veto.configure)
 	logIn(t, n)
 	tablet := enable(juliet)
 	tablet.Node = "tablet"
@@ -74,7 +74,7 @@ func TestHandleWithSlowVetoer(t *testing.T) {
 func TestTooManyEventsWaitForVetoer(t *testing.T) {
 	t.Parallel()
 	veto := &slowVetoer{Context: t.Context()}
-	n := join(t, newNATS(t), "a", acceptAll, veto.configure)
+	n := join(t, restrictedConn(t), "a", acceptAll, veto.configure)
 	handle(t, n, enable(juliet))
 	n.unvetted.Add(maxPending)
 	_, err := n.Handle(t.Context(), message("m1"))
@@ -88,7 +88,7 @@ func TestTooManyEventsWaitForVetoer(t *testing.T) {
 func TestOwnerWithSlowVetoer(t *testing.T) {
 	t.Parallel()
 	veto := &slowVetoer{Context: t.Context()}
-	n := join(t, newNATS(t), "a", acceptAll, veto.configure)
+	n := join(t, restrictedConn(t), "a", acceptAll, veto.configure)
 	handle(t, n, enable(juliet))
 	n.partitions[0].queue.add(message("spam"), nil, false, false)
 	handle(t, n, enable(nurse))

@@ -43,6 +43,11 @@ func TestEachGuaranteeHasTests(t *testing.T) {
 	page, err := os.ReadFile("../../../../docs/guarantees.md")
 	require.NoError(t, err)
 	promises := regexp.MustCompile(`(?m)^(\d+)\. \*\*`).FindAllStringSubmatch(string(page), -1)
+	// Promises 11 to 14 need virtual time, a Store or a kill. The comment of
+	// internal/test/simulation names their tests.
+	promises = slices.DeleteFunc(promises, func(p []string) bool {
+		return slices.Contains([]string{"11", "12", "13", "14"}, p[1])
+	})
 	assert.Len(t, guarantees, len(promises))
 	for _, p := range promises {
 		assert.NotEmpty(t, guarantees[p[1]], "add a test of promise %s", p[1])
@@ -508,10 +513,12 @@ func TestDisabledDuringHook(t *testing.T) {
 func TestPrivacy(t *testing.T) {
 	both(t, func(w *world) {
 		if w.isCluster() {
-			_, err := w.nats.Subscribe(">", func(m *nats.Msg) {
+			admin := w.dial(nats.UserInfo("admin", "admin"))
+			_, err := admin.Subscribe(">", func(m *nats.Msg) {
 				assert.NotContains(w, string(m.Data), "balcony", "the text is in NATS")
 			})
 			require.NoError(w, err)
+			require.NoError(w, admin.FlushTimeout(patience))
 		}
 		w.service.Reply = func(context.Context, *push.Notification) error { return errGone }
 		w.start(push.Config{Veto: stanzaVeto(blockSpammer)})

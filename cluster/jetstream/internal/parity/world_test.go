@@ -26,11 +26,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream"
-	"github.com/xmpp-push/push/cluster/jetstream/embedded"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/natstest"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
@@ -79,6 +80,7 @@ type world struct {
 	subject
 	store   push.Store // of the Engine
 	nats    *nats.Conn // of the cluster
+	url     string     // of NATS
 	clock   clock      // of NATS
 	service double.Publisher
 
@@ -98,16 +100,23 @@ func both(t *testing.T, body func(w *world)) {
 			t.Skip("starts a NATS server")
 		}
 		t.Parallel()
-		srv, err := embedded.Start(embedded.Config{Listen: "127.0.0.1:0", Secret: "password"})
-		require.NoError(t, err)
-		t.Cleanup(srv.Close)
-		w := &world{T: t}
-		w.nats, err = nats.Connect(srv.URL(), nats.UserInfo("push", "password"),
-			nats.SetCustomDialer(&w.clock), nats.MaxReconnects(-1), nats.Timeout(patience))
-		require.NoError(t, err)
-		t.Cleanup(w.nats.Close)
+		// As admin, a test can listen to all messages.
+		srv := natstest.Restricted(t, "../../README.md", func(o *server.Options) {
+			o.Users = append(o.Users, &server.User{Username: "admin", Password: "admin"})
+		})
+		w := &world{T: t, url: srv.ClientURL()}
+		w.nats = w.dial(nats.SetCustomDialer(&w.clock))
 		body(w)
 	})
+}
+
+// dial returns a new connection to NATS.
+func (w *world) dial(opts ...nats.Option) *nats.Conn {
+	opts = append(opts, nats.MaxReconnects(-1), nats.Timeout(patience))
+	conn, err := nats.Connect(w.url, opts...)
+	require.NoError(w, err)
+	w.Cleanup(conn.Close)
+	return conn
 }
 
 func (w *world) isCluster() bool { return w.nats != nil }
