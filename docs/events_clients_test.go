@@ -59,15 +59,14 @@ func TestIntegrationOfEventsPage(t *testing.T) {
 		{build: build{mistake: unreportedCall}, failure: "even if a call is not archived"},
 	} {
 		t.Run(fmt.Sprintf("%+v", c.build), func(t *testing.T) {
+			c.failOnHints = c.hint == ""
 			r := c.run(t)
 			if c.failure == "" {
 				assert.Empty(t, r.failures.String())
 			} else {
 				assert.Regexp(t, "^.*"+c.failure+".*\n$", r.failures.String())
 			}
-			if c.hint == "" {
-				assert.NotContains(t, r.log.String(), "hint:")
-			} else {
+			if c.hint != "" {
 				assert.Regexp(t, "hint: .*"+c.hint, r.log.String())
 			}
 		})
@@ -119,6 +118,8 @@ type build struct {
 	// at all queues at that time, and then after each sweepPeriod.
 	firstSweep time.Duration
 	mistake    string
+
+	failOnHints bool // see pushtest.ClientConfig
 }
 
 const sweepPeriod = 2 * time.Minute
@@ -177,7 +178,7 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 	t.Cleanup(func() { assert.NoError(t, s.page.engine.Close(context.Background())) })
 	go s.watch()
 
-	cfg := pushtest.ClientConfig{Dial: func() (net.Conn, error) {
+	cfg := pushtest.ClientConfig{FailOnHints: b.failOnHints, Dial: func() (net.Conn, error) {
 		near, far := net.Pipe()
 		go s.serve(far)
 		return near, nil

@@ -51,6 +51,8 @@ type build struct {
 	byHand     bool   // see server_events_test.go; it needs stores
 	habit      string // something unusual that a correct server may do
 	mistake    string
+
+	failOnHints bool // see pushtest.ClientConfig
 }
 
 // server is a server without TLS that chooses the resources itself, unless it
@@ -282,7 +284,7 @@ func (s *server) open(addr jid.JID) *pushhost.Session {
 		return nil
 	}
 	c := pushhost.Client{JID: addr.String()}
-	if s.stores && s.mistake != "no Client.ID" {
+	if s.mistake != "no Client.ID" {
 		c.ID, _, _ = strings.Cut(addr.Resourcepart(), ".")
 	}
 	return s.push.Open(c)
@@ -367,6 +369,9 @@ func (s *server) deliver(st stanza.Presence, id string, e pushhost.Tokens) {
 	}
 	if st.XMLName.Local == "message" {
 		e = mellium.AddStanzaID(e, st.To, id)
+		if s.mistake == "no archive ID for a private message" && hasElement(e, "private") {
+			id = ""
+		}
 		if s.isReported(e) {
 			s.reportMessage(st.To, id, e)
 		}
@@ -419,7 +424,7 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 			require.NoError(t, err)
 		}
 	})
-	cfg := pushtest.ClientConfig{Dial: func() (net.Conn, error) {
+	cfg := pushtest.ClientConfig{FailOnHints: b.failOnHints, Dial: func() (net.Conn, error) {
 		near, far := net.Pipe()
 		go s.serve(far)
 		return near, nil
@@ -461,7 +466,7 @@ func (s ownDevices) Resume(d pushtest.Device) { s.Server.Resume(d.(ownDevice).De
 
 func TestIntegration(t *testing.T) {
 	for i := range 8 {
-		b := build{sm: i&1 != 0, archive: i&2 != 0, local: i&4 != 0}
+		b := build{sm: i&1 != 0, archive: i&2 != 0, local: i&4 != 0, failOnHints: true}
 		if testing.Short() && (b.local || b.sm != b.archive) {
 			continue
 		}
@@ -499,6 +504,29 @@ func (b build) run(t *testing.T) *failures {
 	}()
 	<-done
 	return f
+}
+
+// Hints come from a check, from the Engine, and from package pushhost.
+func TestIntegrationFailsOnHints(t *testing.T) {
+	for b, hint := range map[build]string{
+		{mistake: "no Client.ID"}:                           "rings while it is open",
+		{mistake: "a carbon with another ID", byHand: true}: "uses the Engine wrongly",
+		{mistake: "no archive ID for a private message"}:    "may use package pushhost wrongly",
+	} {
+		b.sm = true
+		b.archive = true
+		b.stores = true
+		t.Run(b.mistake, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := b.run(t)
+				require.Empty(t, f.String())
+				require.Regexp(t, "hint: .*"+hint, f.log.String())
+
+				b.failOnHints = true
+				require.Regexp(t, "^hint: .*"+hint+".*FailOnHints.*\n$", b.reported(t))
+			})
+		})
+	}
 }
 
 func TestIntegrationSkipsForOnlyTexts(t *testing.T) {

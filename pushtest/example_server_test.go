@@ -159,7 +159,7 @@ func TestClientsOfAServerThatPings(t *testing.T) {
 			go s.serve(far)
 			return near, nil
 		}
-		return pushtest.Clients(t, pushtest.ClientConfig{Dial: dial})
+		return pushtest.Clients(t, pushtest.ClientConfig{Dial: dial, FailOnHints: true})
 	}
 	synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, start) })
 }

@@ -25,6 +25,7 @@ func ExampleClients() {
 			go s.serve(far)
 			return near, nil
 		},
+		FailOnHints: true, // for Integration
 	})
 
 	phone := server.Connect("juliet", "phone")

@@ -189,12 +189,6 @@ func (c *check) fail(text string) {
 	c.t.Errorf("%s: %s", c.name, text)
 }
 
-// hint logs a sign of a mistake that a correct server can show too.
-func (c *check) hint(text string) {
-	c.t.Helper()
-	c.t.Log("hint:", text)
-}
-
 // checkDomain only gives a hint, because XEP-0357 lets apps ask the account.
 // Smack has done so since 4.2.2 (PushNotificationsManager.isSupported).
 func checkDomain(c *check) {

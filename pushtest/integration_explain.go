@@ -116,7 +116,7 @@ func (s *story) checkMisuses(created probe.Created) (found bool) {
 				found = true
 			case s.reusesID && m.Kind == "session": // m.Last is only a consequence
 			default: // a misuse does not prove harm
-				s.t.Log("hint:", text)
+				s.hint(text)
 			}
 		}
 	}
@@ -141,8 +141,8 @@ func (s *story) isOnlyInChecks(e probe.Engine, kind string) bool {
 }
 
 // reportHints reports the likely mistakes that the server's Hosts have found.
-// A correct server can cause a hint. So hints are only logged, unless a publish
-// was wrong, and they do not replace the general advice.
+// A correct server can cause a hint. So they stay hints unless a publish was
+// wrong, and they do not replace the general advice.
 func (s *story) reportHints(created probe.Created) {
 	const prefix = "the server may use package pushhost wrongly"
 	for _, h := range created.Hosts {
@@ -153,7 +153,7 @@ func (s *story) reportHints(created probe.Created) {
 			if s.wrongPushes {
 				s.t.Errorf("%s %s", prefix, hint)
 			} else {
-				s.t.Log("hint:", prefix, hint)
+				s.hint(prefix + " " + hint)
 			}
 		}
 	}

@@ -66,6 +66,16 @@ func (s *story) skip(cause string) {
 	s.t.Log(cause+", skipped: ", s.name)
 }
 
+// hint reports a sign of a mistake that a correct server can show too.
+func (s *story) hint(text string) {
+	s.t.Helper()
+	if s.clients != nil && s.clients.cfg.FailOnHints {
+		s.t.Errorf("hint: %s (ClientConfig.FailOnHints is set)", text)
+		return
+	}
+	s.t.Log("hint:", text)
+}
+
 // These are causes for which several scenarios are skipped.
 const (
 	causeUnresumable = "the server does not resume sessions"

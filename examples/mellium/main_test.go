@@ -44,8 +44,7 @@ func TestIntegration(t *testing.T) {
 }
 
 func integration(t *testing.T, pipe func() (near, far net.Conn)) {
-	tb := testenv.WithoutHints(t)
-	pushtest.Integration(tb, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
+	pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		link, far := pipe()
 		go otherServer(t, far, service)
 		s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
@@ -64,7 +63,8 @@ func integration(t *testing.T, pipe func() (near, far net.Conn)) {
 				s.addAccount(name, password)
 				return nil
 			},
-			Route: func(stanza []byte) { far.Write(stanza) },
+			Route:       func(stanza []byte) { far.Write(stanza) },
+			FailOnHints: true,
 		})
 	})
 }

@@ -23,7 +23,6 @@ import (
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/freeport"
-	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
 )
 
@@ -34,7 +33,7 @@ import (
 func TestIntegration(t *testing.T) {
 	var logged output
 	synctest.Test(t, func(t *testing.T) {
-		pushtest.Integration(testenv.WithoutHints(t),
+		pushtest.Integration(t,
 			func(t testing.TB, service func(iq []byte) [][]byte) pushtest.Server {
 				s, err := NewServer(Config{
 					Domain: pushtest.Host, ComponentSecret: "secret",
@@ -61,7 +60,8 @@ func TestIntegration(t *testing.T) {
 						require.NoError(t, err)
 						s.route(e)
 					},
-					Expire: func(string) { time.Sleep(time.Hour + time.Minute) },
+					Expire:      func(string) { time.Sleep(time.Hour + time.Minute) },
+					FailOnHints: true,
 				})
 			})
 	})

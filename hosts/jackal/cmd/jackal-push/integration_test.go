@@ -33,8 +33,7 @@ func TestIntegration(t *testing.T) {
 	defer logged.Close()
 	cfg := pushjackal.Config{AckRequest: 20 * time.Millisecond}
 	cfg.Push.Logger = slog.New(slog.NewTextHandler(logged, nil))
-	tb := testenv.WithoutHints(t)
-	pushtest.Integration(tb, func(_ testing.TB, service func([]byte) [][]byte) pushtest.Server {
+	pushtest.Integration(t, func(_ testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		ts := startWith(t, t.TempDir(), cfg,
 			func(c *jackalserver.Config) { c.Hosts[0].Domain = pushtest.Host })
 		link := ts.dial(ts.components)
@@ -52,6 +51,7 @@ func TestIntegration(t *testing.T) {
 					&adminpb.CreateUserRequest{Username: name, Password: password})
 				return err
 			},
+			FailOnHints: true,
 		})
 	})
 	text, err := os.ReadFile(logged.Name())
