@@ -49,6 +49,7 @@ func TestIntegrationOfEventsPage(t *testing.T) {
 		{},
 		{build: build{noSM: true}},
 		{build: build{noSM: true, refusesUnknownNode: true}},
+		{build: build{noResumption: true}},
 		{build: build{noArchive: true}},
 		{build: build{mistake: textWithoutID}, failure: "a stanza has no ID"},
 		{build: build{mistake: textWithAttribute}, failure: "is the id attribute"},
@@ -114,6 +115,9 @@ func (r *report) Errorf(format string, args ...any) {
 type build struct {
 	noSM, noArchive, noRoute bool
 	refusesUnknownNode       bool // a client can disable only what it has enabled
+	// If noResumption is set, the server has only acknowledgements. It requests
+	// none for its replies to IQs, and does not parse these replies.
+	noResumption bool
 	// If firstSweep is set, the server has no timer for each session. It looks
 	// at all queues at that time, and then after each sweepPeriod.
 	firstSweep time.Duration
@@ -325,14 +329,15 @@ func (s *streamServer) receive(c *stream, e *element.Element, err error) {
 		s.acknowledge(c, func() error { return s.page.heard(s.ctx, c.session) })
 	}
 	switch {
-	case isLost && c.resumeID != "":
+	case isLost && c.resumeID != "" && !s.noResumption:
 		c.out = nil
 		s.page.connectionLost(s.ctx, c.session)
 	case err != nil:
 		s.end(c)
 	case e.Is(nsSM, "enable"):
 		c.resumeID = rand.Text()
-		c.out <- fmt.Sprintf(`<enabled xmlns=%q resume="true" id=%q/>`, nsSM, c.resumeID)
+		const enabled = `<enabled xmlns=%q resume="%t" id=%q/>`
+		c.out <- fmt.Sprintf(enabled, nsSM, !s.noResumption, c.resumeID)
 	case e.Is(nsSM, "a"):
 		s.acknowledge(c, func() error { return s.page.acknowledged(s.ctx, c.session, hOf(e)) })
 	default:
@@ -344,6 +349,10 @@ func (s *streamServer) receive(c *stream, e *element.Element, err error) {
 // handle handles a client's stanza.
 func (s *streamServer) handle(c *stream, e *element.Element) {
 	switch {
+	case e.Name.Local == "iq" && s.noResumption:
+		c.out <- string(s.answer(c, e))
+		reply := push.Stanza{ID: rand.Text(), From: c.id.Account, To: c.jid, Kind: push.KindIQ}
+		s.page.deliver(s.ctx, c.session, reply)
 	case e.Name.Local == "iq":
 		s.send(c, parseWhole(rand.Text(), s.answer(c, e)))
 	case e.Name.Local == "presence" && e.Get("to") == "":

@@ -128,7 +128,7 @@ func (s *story) alive(d Device) Device {
 	if s.usesPushhost() {
 		s.disable(d, "none")
 	} else if c, ok := d.(*client); ok { // the author's Devices report what they receive
-		c.discover() // by hand, a server may refuse to disable an unknown node
+		c.settle() // by hand, a server may refuse to disable an unknown node
 	}
 	return d
 }
