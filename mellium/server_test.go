@@ -209,11 +209,12 @@ func (s *server) serve(conn net.Conn) {
 		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool {
 			return c.JID.String() == id
 		})]
-		if !c.asleep {
+		if c.asleep {
+			c.expiry.Stop()
+		} else if !s.takeOver(c) {
 			s.mu.Unlock()
 			return
 		}
-		c.expiry.Stop()
 		c.asleep = false
 		s.raise(push.HibernationEnd{Session: c.id})
 		s.acknowledge(c, resume)
@@ -258,18 +259,27 @@ func (s *server) serve(conn net.Conn) {
 		}
 		return
 	}
+	if c.Session != session {
+		s.endOldConnection(c)
+		return
+	}
 	if err == nil || !c.managed {
 		s.end(c, "no Close at logout")
 		return
 	}
-	c.Push.Disconnected()
-	s.raise(push.HibernationStart{Session: c.id, Stanzas: s.stanzasOf(c.unacked)})
+	s.reportLoss(c)
 	c.asleep = true
 	c.expiry = time.AfterFunc(resumeTime, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.end(c, "no Close at expiry")
 	})
+}
+
+// reportLoss reports a lost connection. The server's lock must be held.
+func (s *server) reportLoss(c *client) {
+	c.Push.Disconnected()
+	s.raise(push.HibernationStart{Session: c.id, Stanzas: s.stanzasOf(c.unacked)})
 }
 
 // reread lets a handler read an element that the server has already read.

@@ -159,7 +159,8 @@ func TestClientsOfAServerThatPings(t *testing.T) {
 			go s.serve(far)
 			return near, nil
 		}
-		return pushtest.Clients(t, pushtest.ClientConfig{Dial: dial, FailOnHints: true})
+		config := pushtest.ClientConfig{Dial: dial, FailOnHints: true}
+		return pushtest.Clients(t, config)
 	}
 	synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, start) })
 }

@@ -33,6 +33,10 @@ var checks = []namedCheck{
 		play: checkQueue, needsResumption: true,
 	},
 	{name: "a blocked sender writes", play: checkBlocked},
+	{
+		name: "an app resumes while its old connection is open",
+		play: checkTakeover, needsResumption: true,
+	},
 	// This check is the last, because a server may refuse all later logins.
 	{name: "a stranger poses as the push service", play: checkFrom},
 }
@@ -178,9 +182,12 @@ func (c *check) isAlerted(node string, limit time.Duration) bool {
 func (c *check) write(d *client, payload string) { c.writeTo(d, c.phone.bareJID(), payload) }
 
 // writeTo is like write, for any recipient.
-func (c *check) writeTo(d *client, to, payload string) {
+func (c *check) writeTo(d *client, to, payload string) { d.Send(c.chat(to, payload)) }
+
+// chat returns a chat message that a client can send.
+func (c *check) chat(to, payload string) []byte {
 	const message = `<message type="chat" to="%s" id="%s">%s</message>`
-	d.Send(fmt.Appendf(nil, message, escape(to), c.id(), payload))
+	return fmt.Appendf(nil, message, escape(to), c.id(), payload)
 }
 
 // fail reports harm to a user, and its cure.
@@ -454,6 +461,55 @@ func checkBlocked(c *check) {
 	}
 	c.fail("the phone rings for a message that is not delivered; " +
 		"check the blocklist before you call Host.Message or raise an event")
+}
+
+// checkTakeover resumes the phone's session before the server has noticed the
+// loss of its connection (XEP-0198 §5), as after a change of the network. The
+// old connection ends afterwards. The server may refuse such a resumption.
+func checkTakeover(c *check) {
+	before := c.misuseKinds()
+	defer func() {
+		isOld := func(kind string) bool { return slices.Contains(before, kind) }
+		c.takeoverMisuses = slices.DeleteFunc(c.misuseKinds(), isOld)
+	}()
+
+	old := c.phone.session
+	old.Abandon()
+	defer old.Drop() // a failed step ends the check early
+	err := c.phone.tryLogin()
+	time.Sleep(settleTime)
+	old.Drop()
+	time.Sleep(quietTime) // a slow server must notice that
+	if err != nil {
+		c.skip("the server refuses such a resumption")
+		c.server.Resume(c.phone) // an expiry can take long
+		return
+	}
+
+	c.writeWithLatency()
+	// The Engine may first wait two seconds for StanzaQueued.
+	if c.rings(2*quietTime) && !c.phone.session.IsGone() {
+		c.ringsAfterTakeover = true
+		c.fail("the phone rings while it is open; when the old connection of a resumed session " +
+			"ends, do not call Session.Disconnected or Close, " +
+			"and raise no HibernationStart or SessionClose")
+	}
+	c.logOut(c.phone)
+}
+
+// writeWithLatency lets Romeo send a message, which the phone acknowledges as
+// late as over a fast network. An instant acknowledgement could cancel an alert
+// that a real phone would get.
+func (c *check) writeWithLatency() {
+	const latency = 20 * time.Millisecond
+	romeo := c.logIn("romeo", "laptop")
+	c.phone.session.Deaf()
+	romeo.write(c.chat(c.phone.bareJID(), body))
+	c.phone.receivesFromRomeo(quietTime)
+	time.Sleep(latency)
+	c.phone.session.Hear()
+	defer c.phone.limit(maxWait)()
+	c.phone.check("acknowledging", c.phone.session.Ack())
 }
 
 // checkFrom lets a client send the notice with which a push service removes a

@@ -110,8 +110,10 @@ func (s *story) checkMisuses(created probe.Created) (found bool) {
 		for _, m := range e.(withMisuses).Misuses() {
 			const format = "the server uses %s wrongly, %d times (%s): %s"
 			text := fmt.Sprintf(format, what, m.Times, m.Kind, m.Last)
+			isOfTakeover := slices.Contains(s.takeoverMisuses, m.Kind)
 			switch {
-			case !s.isOnlyInChecks(e, m.Kind):
+			case isOfTakeover && s.ringsAfterTakeover: // the check has named the cause
+			case !isOfTakeover && !s.isOnlyInChecks(e, m.Kind):
 				s.t.Errorf("%s", text)
 				found = true
 			case s.reusesID && m.Kind == "session": // m.Last is only a consequence
@@ -130,6 +132,27 @@ func (s *story) checkMisuses(created probe.Created) (found bool) {
 		report("the Engine", e)
 	}
 	return found
+}
+
+// misuseKinds returns the kinds of the mistakes that the server's Engines and
+// Hosts have found so far.
+func (s *story) misuseKinds() []string {
+	var kinds []string
+	add := func(e probe.Engine) {
+		if !s.isUsed(e) {
+			return
+		}
+		for _, m := range e.(withMisuses).Misuses() {
+			kinds = append(kinds, m.Kind)
+		}
+	}
+	for _, h := range s.started.Hosts {
+		add(h)
+	}
+	for _, e := range s.started.Engines {
+		add(e)
+	}
+	return kinds
 }
 
 // isOnlyInChecks reports whether a kind of misuse that e has found has first

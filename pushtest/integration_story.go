@@ -39,6 +39,10 @@ type story struct {
 	reusesID    bool   // set if checkReplaced has failed for a session's ID
 	// misusesBefore contains each Engine's misuses after checkArchive.
 	misusesBefore map[probe.Engine][]push.MisuseStatus
+	// takeoverMisuses contains the kinds of misuses that have first occurred in
+	// checkTakeover. ringsAfterTakeover is set if that check has failed.
+	takeoverMisuses    []string
+	ringsAfterTakeover bool
 }
 
 // startServer calls newServer, and records the Engines and Hosts that it
