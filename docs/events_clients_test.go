@@ -38,6 +38,7 @@ const (
 	fullJID           = "the full JID is the session's ID"
 	alwaysArchived    = "NotArchived is never set"
 	unreportedCall    = "an unarchived call is not reported"
+	lateLoss          = "the end of the old connection hibernates a resumed session"
 )
 
 func TestIntegrationOfEventsPage(t *testing.T) {
@@ -50,6 +51,7 @@ func TestIntegrationOfEventsPage(t *testing.T) {
 		{build: build{noSM: true}},
 		{build: build{noSM: true, refusesUnknownNode: true}},
 		{build: build{noResumption: true}},
+		{build: build{noTakeover: true}},
 		{build: build{noArchive: true}},
 		{build: build{mistake: textWithoutID}, failure: "a stanza has no ID"},
 		{build: build{mistake: textWithAttribute}, failure: "is the id attribute"},
@@ -58,6 +60,7 @@ func TestIntegrationOfEventsPage(t *testing.T) {
 		{build: build{mistake: fullJID, noArchive: true}, failure: "silent.* not its full JID"},
 		{build: build{mistake: alwaysArchived}, failure: "set ArchiveAdded.NotArchived"},
 		{build: build{mistake: unreportedCall}, failure: "even if a call is not archived"},
+		{build: build{mistake: lateLoss}, failure: "when the old connection"},
 	} {
 		t.Run(fmt.Sprintf("%+v", c.build), func(t *testing.T) {
 			c.failOnHints = c.hint == ""
@@ -115,6 +118,7 @@ func (r *report) Errorf(format string, args ...any) {
 type build struct {
 	noSM, noArchive, noRoute bool
 	refusesUnknownNode       bool // a client can disable only what it has enabled
+	noTakeover               bool // <resume/> ends a session that is connected
 	// If noResumption is set, the server has only acknowledgements. It requests
 	// none for its replies to IQs, and does not parse these replies.
 	noResumption bool
@@ -151,9 +155,9 @@ type streamServer struct {
 	mu               sync.Mutex
 	page             server
 	streams          []*stream
-	archive, offline map[string][]push.Stanza // by account
-	received         map[string]bool          // the IDs of acknowledged stanzas
-	nodes            map[string]bool          // the nodes that clients have enabled
+	archive, offline map[string][]push.Stanza          // by account
+	unreceived       map[string]map[string]push.Stanza // by account
+	nodes            map[string]bool                   // the nodes that clients have enabled
 }
 
 // stream is a session, which can outlive its connection.
@@ -166,13 +170,13 @@ type stream struct {
 
 func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 	s := &streamServer{
-		build:    b,
-		t:        t,
-		ctx:      t.Context(),
-		archive:  make(map[string][]push.Stanza),
-		offline:  make(map[string][]push.Stanza),
-		received: make(map[string]bool),
-		nodes:    make(map[string]bool),
+		build:      b,
+		t:          t,
+		ctx:        t.Context(),
+		archive:    make(map[string][]push.Stanza),
+		offline:    make(map[string][]push.Stanza),
+		unreceived: make(map[string]map[string]push.Stanza),
+		nodes:      make(map[string]bool),
 	}
 	route := func(_ context.Context, _ string, iq []byte) error {
 		s.page.iqReply(service(iq)[0])
@@ -241,12 +245,18 @@ func (s *streamServer) serve(conn net.Conn) {
 	s.mu.Lock()
 	c := s.attach(account, first, out)
 	s.mu.Unlock()
+	if c == nil {
+		out <- `<failed xmlns="` + nsSM + `"/>`
+		return
+	}
 	for err == nil {
 		var e *element.Element
 		e, err = in.Next()
 		s.mu.Lock()
-		if c.out == out { // otherwise a new session has replaced c
+		if c.out == out { // otherwise c was replaced, or resumed on a new connection
 			s.receive(c, e, err)
+		} else if s.mistake == lateLoss && c.out != nil {
+			s.receive(c, nil, io.ErrUnexpectedEOF)
 		}
 		s.mu.Unlock()
 	}
@@ -278,13 +288,21 @@ func (b build) logIn(in *element.Reader, out chan<- string) (string, *element.El
 	return account, first, err
 }
 
-// attach binds a resource, or resumes a session.
+// attach binds a resource, or resumes a session. It returns nil if it refuses.
 func (s *streamServer) attach(account string, request *element.Element, out chan<- string) *stream {
 	if id := request.Get("previd"); id != "" {
 		hasID := func(c *stream) bool { return c.resumeID == id }
-		c := s.streams[slices.IndexFunc(s.streams, hasID)]
+		i := slices.IndexFunc(s.streams, hasID)
+		if i < 0 {
+			return nil
+		}
+		c := s.streams[i]
+		if s.noTakeover && c.out != nil {
+			s.end(c)
+			return nil
+		}
 		c.out = out
-		s.acknowledge(c, func() error { return s.page.resumed(s.ctx, c.session, hOf(request)) })
+		assert.NoError(s.t, s.page.resumed(s.ctx, c.session, hOf(request)))
 		out <- fmt.Sprintf(`<resumed xmlns=%q h="%d"/>`, nsSM, c.handled)
 		for _, m := range c.unacked {
 			s.write(c, m)
@@ -296,7 +314,10 @@ func (s *streamServer) attach(account string, request *element.Element, out chan
 	if s.mistake == fullJID {
 		id.ID = jid
 	}
-	c := &stream{session: &session{id: id, jid: jid}, out: out}
+	if s.unreceived[account] == nil {
+		s.unreceived[account] = make(map[string]push.Stanza)
+	}
+	c := &stream{session: &session{id: id, jid: jid, unreceived: s.unreceived[account]}, out: out}
 	s.page.bound(s.ctx, c.session)
 	if i := slices.IndexFunc(s.streams, func(c *stream) bool { return c.jid == jid }); i >= 0 {
 		s.end(s.streams[i])
@@ -312,21 +333,11 @@ func hOf(e *element.Element) uint32 {
 	return uint32(h)
 }
 
-// acknowledge calls a function of the page, and records the stanzas that it
-// removes from the queue.
-func (s *streamServer) acknowledge(c *stream, call func() error) {
-	before := c.unacked
-	assert.NoError(s.t, call())
-	for _, m := range before[:len(before)-len(c.unacked)] {
-		s.received[m.ID] = true
-	}
-}
-
 // receive handles a client's element, or the error that ends its stream.
 func (s *streamServer) receive(c *stream, e *element.Element, err error) {
 	isLost := err != nil && !errors.Is(err, element.ErrClosed)
 	if c.resumeID == "" && !isLost {
-		s.acknowledge(c, func() error { return s.page.heard(s.ctx, c.session) })
+		assert.NoError(s.t, s.page.heard(s.ctx, c.session))
 	}
 	switch {
 	case isLost && c.resumeID != "" && !s.noResumption:
@@ -339,7 +350,7 @@ func (s *streamServer) receive(c *stream, e *element.Element, err error) {
 		const enabled = `<enabled xmlns=%q resume="%t" id=%q/>`
 		c.out <- fmt.Sprintf(enabled, nsSM, !s.noResumption, c.resumeID)
 	case e.Is(nsSM, "a"):
-		s.acknowledge(c, func() error { return s.page.acknowledged(s.ctx, c.session, hOf(e)) })
+		assert.NoError(s.t, s.page.acknowledged(s.ctx, c.session, hOf(e)))
 	default:
 		c.handled++
 		s.handle(c, e.Set("from", c.jid))
@@ -357,6 +368,7 @@ func (s *streamServer) handle(c *stream, e *element.Element) {
 		s.send(c, parseWhole(rand.Text(), s.answer(c, e)))
 	case e.Name.Local == "presence" && e.Get("to") == "":
 		for _, m := range s.offline[c.id.Account] {
+			s.page.track(c.session, m)
 			s.send(c, m)
 		}
 		delete(s.offline, c.id.Account)
@@ -457,6 +469,9 @@ func (s *streamServer) deliver(account string, m push.Stanza, isArchived bool) {
 	isDelivered := false
 	for _, c := range s.streams {
 		if m.To == c.id.Account || m.To == c.jid {
+			if m.Body != "" {
+				s.page.track(c.session, m)
+			}
 			s.send(c, m)
 			isDelivered = true
 		}
@@ -499,9 +514,7 @@ func (s *streamServer) end(c *stream) {
 		c.out = nil
 	}
 	s.page.ended(s.ctx, c.session)
-	for _, m := range c.unacked {
-		if !s.received[m.ID] {
-			s.store(c.id.Account, m)
-		}
-	}
+	s.page.storeQueue(s.ctx, c.session, func(m push.Stanza) {
+		s.offline[c.id.Account] = append(s.offline[c.id.Account], m)
+	})
 }

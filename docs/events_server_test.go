@@ -27,6 +27,9 @@ type session struct {
 	overdue    bool          // set while an <r/> has no answer in time
 	hibernated bool
 	inRoom     bool
+	// unreceived has the messages that no client has acknowledged, by their
+	// IDs. All sessions of an account share one map.
+	unreceived map[string]push.Stanza
 }
 
 // start starts the Engine. The function route sends an IQ to another server.
@@ -137,6 +140,23 @@ func (s *server) stored(ctx context.Context, account string, m push.Stanza) {
 	s.raise(ctx, push.Offline{Account: account, Stanza: m})
 }
 
+// track is called before the account's sessions get a message that the server
+// would otherwise store offline. c is any of these sessions.
+func (s *server) track(c *session, m push.Stanza) {
+	c.unreceived[m.ID] = m
+}
+
+// storeQueue is called after ended. store writes a message to offline storage.
+func (s *server) storeQueue(ctx context.Context, c *session, store func(push.Stanza)) {
+	for _, stanza := range c.unacked {
+		if m, ok := c.unreceived[stanza.ID]; ok {
+			delete(c.unreceived, m.ID)
+			store(m)
+			s.stored(ctx, c.id.Account, m)
+		}
+	}
+}
+
 func (s *server) deliver(ctx context.Context, c *session, stanza push.Stanza) {
 	c.unacked = append(c.unacked, stanza)
 	switch {
@@ -154,7 +174,6 @@ func (s *server) connectionLost(ctx context.Context, c *session) {
 }
 
 // resumed is called with the h of <resume/>, before the queue is sent again.
-// If the server has not yet noticed the loss, skip connectionLost.
 func (s *server) resumed(ctx context.Context, c *session, h uint32) error {
 	c.hibernated = false
 	c.waitStart = time.Now()
@@ -195,6 +214,7 @@ func (s *server) acknowledged(ctx context.Context, c *session, h uint32) error {
 	var ids []string
 	for _, stanza := range c.unacked[:n] {
 		ids = append(ids, stanza.ID)
+		delete(c.unreceived, stanza.ID)
 	}
 	c.acked = h
 	c.unacked = c.unacked[n:]

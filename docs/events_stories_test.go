@@ -96,6 +96,13 @@ var stories = []struct {
 	},
 	want: "important at 0s",
 }, {
+	name: "she writes to herself",
+	play: func(s *story) {
+		s.phone.end()
+		s.archive(chat(laptopJID, juliet, text), s.logIn("laptop"))
+	},
+	want: "important at 0s",
+}, {
 	name: "the phone gets a carbon copy",
 	play: func(s *story) {
 		s.phone.cut()

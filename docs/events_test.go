@@ -176,6 +176,23 @@ func TestServerOfEventsPageLogsMistakes(t *testing.T) {
 	assert.Contains(t, logged.String(), "an event seems to be wrong", "Config.Logger")
 }
 
+// The old connection of a resumed session ends, and the server reports that.
+func TestStrictNamesTheOldConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStory(t)
+		s.phone.resume()
+		s.page.raise(s.ctx, push.HibernationStart{Session: s.phone.byHand.id})
+		s.romeoWrites()
+		s.wait(time.Minute)
+		s.phone.cut()
+		misuses := s.page.engine.Misuses()
+		assert.Len(t, misuses, 2)
+		for _, m := range misuses {
+			assert.Contains(t, m.Last, "old connection", m.Kind)
+		}
+	})
+}
+
 // The Store is down, and the Engine has room for only one of two messages.
 func TestServerOfEventsPageRaisesAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -201,6 +218,57 @@ func TestServerOfEventsPageRaisesAgain(t *testing.T) {
 	})
 }
 
+func TestCarbonCopyIsParsedAsItsMessage(t *testing.T) {
+	m := chat(romeo, laptopJID, text)
+	assert.Equal(t, m.parsed(), m.wrapped("received", `xmlns="urn:xmpp:carbons:2"`).parsed())
+}
+
+// The laptop's queue has an unarchived message, and the tablet's has its carbon
+// copy and that of a sent message. Both sessions end. The phone has none.
+func TestServerOfEventsPageStoresQueue(t *testing.T) {
+	const carbons = `xmlns="urn:xmpp:carbons:2"`
+	m := chat(romeo, laptopJID, text)
+	for name, c := range map[string]struct {
+		laptopH, tabletH uint32
+		stored           []string
+		want             string // the phone's notifications
+	}{
+		"nobody acknowledges":     {stored: []string{m.xml}, want: "important at 0s"},
+		"the laptop acknowledges": {laptopH: 1, want: silence},
+		"the tablet acknowledges": {tabletH: 1, want: silence},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newStory(t)
+				s.phone.end()
+				laptop := s.logIn("laptop").byHand
+				tablet := s.logIn("tablet").byHand
+				laptop.unreceived = make(map[string]push.Stanza)
+				tablet.unreceived = laptop.unreceived
+
+				s.page.track(laptop, parseWhole(m.id, []byte(m.xml)))
+				s.page.deliver(s.ctx, laptop, m.parsed())
+				s.page.deliver(s.ctx, tablet, m.wrapped("received", carbons).parsed())
+				sent := chat(laptopJID, "nurse@example.net", text)
+				s.page.deliver(s.ctx, tablet, sent.wrapped("sent", carbons).parsed())
+				require.NoError(t, s.page.acknowledged(s.ctx, laptop, c.laptopH))
+				require.NoError(t, s.page.acknowledged(s.ctx, tablet, c.tabletH))
+
+				var stored []string
+				store := func(m push.Stanza) { stored = append(stored, m.XML) }
+				for _, session := range []*session{tablet, laptop} {
+					s.page.ended(s.ctx, session)
+					s.page.storeQueue(s.ctx, session, store)
+				}
+				time.Sleep(time.Minute)
+				assert.Equal(t, c.stored, stored)
+				assert.Equal(t, c.want, s.pageService.String())
+				assert.Empty(t, laptop.unreceived)
+			})
+		})
+	}
+}
+
 // quietBot is a rule: the messages of the weather bot notify nobody.
 type quietBot struct{}
 
@@ -220,24 +288,24 @@ func TestScenarios(t *testing.T) {
 		push.SessionOpen{Session: phone},
 		push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: "phone"}},
 	}
-	from := func(sender, id string) push.Event { // each message needs its own ID
-		st := push.Stanza{ID: id, From: sender, To: phone.Account, Class: push.ClassImportant}
-		return push.ArchiveAdded{Account: phone.Account, Stanza: st}
-	}
-	archived := from("romeo@example.net/orchard", "1")
 	logout := push.SessionClose{Session: phone}
-	for _, c := range []struct {
-		name   string
+	cut := push.HibernationStart{Session: phone}
+	from := func(sender string) push.Event {
+		m := push.Stanza{ID: rand.Text(), From: sender, Class: push.ClassImportant}
+		return push.ArchiveAdded{Account: phone.Account, Stanza: m}
+	}
+	romeo := from("romeo@example.net/orchard")
+	for name, c := range map[string]struct {
 		events []push.Event
-		want   int
+		want   int // notifications
 	}{
-		{"connected", []push.Event{archived}, 0},
-		{"logged out", []push.Event{logout, archived}, 1},
-		{"vetoed", []push.Event{logout, from("weather@example.net/bot", "2")}, 0},
-		{"two messages", []push.Event{logout, archived, from("nurse@example.net/a", "2")}, 2},
-		{"never queued", []push.Event{push.HibernationStart{Session: phone}, archived}, 1},
+		"connected":    {events: []push.Event{romeo}, want: 0},
+		"logged out":   {events: []push.Event{logout, romeo}, want: 1},
+		"vetoed":       {events: []push.Event{logout, from("weather@example.net/bot")}, want: 0},
+		"two messages": {events: []push.Event{logout, romeo, from("nurse@example.net/a")}, want: 2},
+		"never queued": {events: []push.Event{cut, romeo}, want: 1},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var recorder pushtest.Recorder
 				config := push.Config{Host: "example.com", Publisher: &recorder, Veto: quietBot{}}
