@@ -77,6 +77,13 @@ func TestIntegrationOfEventsPage(t *testing.T) {
 	}
 }
 
+// Such a server queues the message, so the phone needs its alert.
+func TestIntegrationOnlyLogsAnUnusedConnection(t *testing.T) {
+	r := build{mistake: lateLoss}.run(t)
+	assert.Empty(t, r.failures.String())
+	assert.Contains(t, r.log.String(), "rings instead of getting the message; when the old")
+}
+
 // Such a server rings late, but for each message. The time of its first sweep
 // must not matter.
 func TestIntegrationAcceptsRareSweeps(t *testing.T) {

@@ -486,30 +486,49 @@ func checkTakeover(c *check) {
 		return
 	}
 
-	c.writeWithLatency()
+	isDelivered := c.writeWithLatency()
 	// The Engine may first wait two seconds for StanzaQueued.
-	if c.rings(2*quietTime) && !c.phone.session.IsGone() {
-		c.ringsAfterTakeover = true
-		c.fail("the phone rings while it is open; when the old connection of a resumed session " +
-			"ends, do not call Session.Disconnected or Close, " +
-			"and raise no HibernationStart or SessionClose")
+	c.ringsAfterTakeover = c.rings(2*quietTime) && !c.phone.session.IsGone()
+	if c.ringsAfterTakeover {
+		c.reportTakeover(isDelivered)
 	}
 	c.logOut(c.phone)
 }
 
+// reportTakeover reports that the phone has rung in checkTakeover. If the
+// server no longer writes to the new connection, the phone needs that alert.
+// The fault is then one of stream management, which fails only with
+// ClientConfig.FailOnHints.
+func (c *check) reportTakeover(isDelivered bool) {
+	c.t.Helper()
+	const cure = "; when the old connection of a resumed session ends, leave the session " +
+		"connected: call neither Session.Disconnected nor Close, " +
+		"and raise neither HibernationStart nor SessionClose"
+	const undelivered = "the open app rings instead of getting the message"
+	switch {
+	case isDelivered:
+		c.fail("the phone rings while it is open" + cure)
+	case c.clients.cfg.FailOnHints:
+		c.fail(undelivered + cure)
+	default:
+		c.t.Log(undelivered + cure)
+	}
+}
+
 // writeWithLatency lets Romeo send a message, which the phone acknowledges as
 // late as over a fast network. An instant acknowledgement could cancel an alert
-// that a real phone would get.
-func (c *check) writeWithLatency() {
+// that a real phone would get. It reports whether the message has arrived.
+func (c *check) writeWithLatency() bool {
 	const latency = 20 * time.Millisecond
 	romeo := c.logIn("romeo", "laptop")
 	c.phone.session.Deaf()
 	romeo.write(c.chat(c.phone.bareJID(), body))
-	c.phone.receivesFromRomeo(quietTime)
+	isDelivered := c.phone.receivesFromRomeo(quietTime)
 	time.Sleep(latency)
 	c.phone.session.Hear()
 	defer c.phone.limit(maxWait)()
 	c.phone.check("acknowledging", c.phone.session.Ack())
+	return isDelivered
 }
 
 // checkFrom lets a client send the notice with which a push service removes a

@@ -40,7 +40,7 @@ type story struct {
 	// misusesBefore contains each Engine's misuses after checkArchive.
 	misusesBefore map[probe.Engine][]push.MisuseStatus
 	// takeoverMisuses contains the kinds of misuses that have first occurred in
-	// checkTakeover. ringsAfterTakeover is set if that check has failed.
+	// checkTakeover. ringsAfterTakeover is set if the phone has rung there.
 	takeoverMisuses    []string
 	ringsAfterTakeover bool
 }
