@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/net/websocket"
 )
 
@@ -26,6 +27,7 @@ type autopush struct {
 	mu      sync.Mutex
 	firefox *websocket.Conn
 	keys    map[string]string // the server's key for each subscription, by channel
+	held    chan object       // if not nil, it gets the messages instead of Firefox
 }
 
 const endpointPath = "/wpush/v2/"
@@ -92,16 +94,36 @@ func (a *autopush) serveEndpoint(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusUnauthorized)
 		return
 	}
-	err = websocket.JSON.Send(a.firefox, object{
+	message := object{
 		"messageType": "notification", "channelID": channel, "version": rand.Text(),
 		"data":    base64.RawURLEncoding.EncodeToString(body),
 		"headers": object{"encoding": r.Header.Get("Content-Encoding")},
-	})
-	if err != nil {
+	}
+	if a.held != nil {
+		a.held <- message
+	} else if err := websocket.JSON.Send(a.firefox, message); err != nil {
 		w.WriteHeader(http.StatusBadGateway)
 		return
 	}
 	w.WriteHeader(http.StatusCreated)
+}
+
+// hold lets the service accept further messages without delivering them.
+func (a *autopush) hold() <-chan object {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.held = make(chan object, 16)
+	return a.held
+}
+
+// release ends hold, and delivers the given messages.
+func (a *autopush) release(t *testing.T, messages ...object) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.held = nil
+	for _, m := range messages {
+		require.NoError(t, websocket.JSON.Send(a.firefox, m))
+	}
 }
 
 // subscriptions returns the number of subscriptions.

@@ -80,20 +80,107 @@ func TestFirefox(t *testing.T) {
 	f.awaitBanners("web (romeo@localhost): Hush", "romeo@localhost: Welcome")
 	f.closeBanners()
 
-	// The end of a call replaces the call.
-	const call = `xmlns="urn:xmpp:jingle-message:0" id="c1"`
-	const store = `<store xmlns="urn:xmpp:hints"/>`
-	tellJuliet(t, romeo, `<propose `+call+`>`+
-		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`+store)
-	f.awaitBanners("romeo@localhost: Incoming call")
-	tellJuliet(t, romeo, `<retract `+call+`/>`+store)
-	f.awaitBanners("romeo@localhost: Missed call")
+	missCalls(f, service, romeo)
 
 	// A logout ends the subscription.
 	f.goTo(page)
 	script[any](f, inPage, `return window.logOut()`)
 	assert.Eventually(t, func() bool { return service.subscriptions() == 0 },
 		patience, 50*time.Millisecond)
+}
+
+// TestCallsInExamplePage checks that the banner of a call goes when the call is
+// over. Firefox runs the page and the service worker of examples/server.
+func TestCallsInExamplePage(t *testing.T) {
+	testenv.Long(t)
+	testenv.Slow(t)
+	program := firefoxProgram(t)
+	t.Parallel()
+	service := newAutopush(t)
+	server := startWebPush(t, service.endpoints)
+	f := startFirefox(t, program, "ws://"+service.socket.Listener.Addr().String())
+	romeo := server.logIn(t, "romeo", "orchard")
+
+	f.logIn(server.page)
+	script[any](f, inPage, `document.getElementById('notify').click()`)
+	f.awaitText("You will be notified")
+	f.goTo("about:blank")
+	awaitSessionEnd(t, server.inspector)
+	missCalls(f, service, romeo)
+
+	// She opens the page while Romeo calls three times. The push service is slow
+	// with a fourth call. From then on, only the page learns of the ends.
+	for _, id := range []string{"missed", "taken", "refused"} {
+		held := service.hold()
+		tellJuliet(t, romeo, propose(id))
+		service.release(t, receive(t, held, "the call"))
+	}
+	f.awaitBanners(incomingCall, incomingCall, incomingCall)
+	held := service.hold()
+	tellJuliet(t, romeo, propose("slow"))
+	slow := receive(t, held, "the call")
+	f.logIn(server.page)
+	script[any](f, inPage, clearMessages)
+
+	// Romeo can end his call, but Tybalt cannot.
+	tybalt := server.logIn(t, "tybalt", "orchard")
+	tellJuliet(t, tybalt, endCall("retract", "taken"))
+	tellJuliet(t, romeo, endCall("retract", "slow"))
+	tellJuliet(t, romeo, endCall("retract", "missed"))
+	f.awaitText("romeo@localhost\nMissed call")
+	f.awaitBanners(incomingCall, incomingCall)
+
+	// She takes one call on her laptop, and refuses the other.
+	laptop := server.logIn(t, "juliet", "balcony")
+	tell(t, laptop, "romeo@localhost/web", endCall("proceed", "taken"))
+	f.awaitBanners(incomingCall)
+	tell(t, laptop, "romeo@localhost/web", endCall("reject", "refused"))
+	f.awaitBanners()
+
+	// The slow call arrives after its end.
+	script[any](f, inPage, clearMessages)
+	service.release(t, slow)
+	f.awaitText("Missed call")
+	f.awaitBanners()
+}
+
+const (
+	incomingCall  = "romeo@localhost: Incoming call"
+	missedCall    = "romeo@localhost: Missed call"
+	clearMessages = `document.getElementById('messages').replaceChildren()`
+)
+
+// missCalls checks that the end of a call takes the place of its banner. It
+// needs several calls, because Firefox has three places for banners that stay.
+func missCalls(f *firefox, service *autopush, romeo *peer.Client) {
+	// The push service delivers these calls together with their ends.
+	for _, id := range []string{"c1", "c2", "c3"} {
+		held := service.hold()
+		tellJuliet(f.t, romeo, propose(id))
+		call := receive(f.t, held, "the call")
+		tellJuliet(f.t, romeo, endCall("retract", id))
+		service.release(f.t, call, receive(f.t, held, "the end of the call"))
+		f.awaitBanners(missedCall)
+		f.closeBanners()
+	}
+	tellJuliet(f.t, romeo, propose("c4"))
+	f.awaitBanners(incomingCall)
+	tellJuliet(f.t, romeo, endCall("retract", "c4"))
+	f.awaitBanners(missedCall)
+	f.closeBanners()
+}
+
+const storeHint = `<store xmlns="urn:xmpp:hints"/>`
+
+// propose returns the content of a message that begins a call (XEP-0353).
+func propose(id string) string {
+	return `<propose xmlns="urn:xmpp:jingle-message:0" id="` + id + `">` +
+		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>` + storeHint
+}
+
+// endCall returns the content of a message that ends the ringing of a call.
+func endCall(action, id string) string {
+	return `<` + action + ` xmlns="urn:xmpp:jingle-message:0" id="` + id + `"/>` + storeHint
 }
 
 var javaScriptBlock = regexp.MustCompile("(?s)```js\n(.*?)```")
@@ -151,10 +238,15 @@ func ask(t *testing.T, c *peer.Client, iq string) *element.Element {
 	return reply
 }
 
-// tellJuliet sends a message, and waits until the server has handled it.
 func tellJuliet(t *testing.T, c *peer.Client, content string) {
 	t.Helper()
-	message := `<message type="chat" to="juliet@localhost">` + content + `</message>`
+	tell(t, c, "juliet@localhost", content)
+}
+
+// tell sends a message, and waits until the server has handled it.
+func tell(t *testing.T, c *peer.Client, to, content string) {
+	t.Helper()
+	message := `<message type="chat" to="` + to + `">` + content + `</message>`
 	require.NoError(t, c.Raw([]byte(message)))
 	ask(t, c, `<iq type="get" id="ping" to="localhost"><ping xmlns="urn:xmpp:ping"/></iq>`)
 }
@@ -164,6 +256,31 @@ func (f *firefox) subscribe(vapid string) string {
 	f.t.Helper()
 	return script[string](f, inPage, `return window.subscribe(arguments[0]).then(
 		s => [s.endpoint, s.keys.p256dh, s.keys.auth].join('#'))`, vapid)
+}
+
+// logIn opens the page of examples/server, and logs Juliet in.
+func (f *firefox) logIn(page string) {
+	f.t.Helper()
+	f.goTo(page)
+	script[any](f, inPage, `const form = document.getElementById('login');
+		form.user.value = 'juliet';
+		form.password.value = 'balcony';
+		form.requestSubmit()`)
+	f.awaitText("Logged in.")
+}
+
+// awaitText waits until the page contains a text.
+func (f *firefox) awaitText(want string) {
+	f.t.Helper()
+	var got string
+	for until := time.Now().Add(patience); time.Now().Before(until); {
+		got = script[string](f, inPage, `return document.body.innerText`)
+		if strings.Contains(got, want) {
+			return
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	f.t.Fatalf("the page shows %q, want %q", got, want)
 }
 
 // These scripts run in the browser. Each banner is a window of its own, with

@@ -16,11 +16,34 @@ function el(name, attrs = {}, ...children) {
 
 const base64url = buffer => btoa(String.fromCharCode(...new Uint8Array(buffer))).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
 
+/** @type {(jid: string | null) => string} */
+const bare = jid => (jid ?? '').split('/')[0];
+
+const nsCarbons = 'urn:xmpp:carbons:2';
+
+// These are the namespaces of calls (XEP-0353, XEP-0482), and the elements with
+// which each side ends the ringing.
+const nsCalls = ['urn:xmpp:jingle-message:0', 'urn:xmpp:call-invites:0'];
+const endsOfCaller = ['retract', 'finish'];
+const endsOfUser = ['proceed', 'accept', 'reject', 'finish', 'left'];
+
+/**
+ * A CallEnd is an element that ends the ringing. Its sender is a bare JID.
+ * @typedef {{id: string | null, action: string, sender: string, byUser: boolean}} CallEnd
+ */
+
 class Client {
   waiting = new Map();
   next = 1;
 
-  constructor(onMessage) { this.onMessage = onMessage; }
+  /**
+   * @param {(from: string, text: string) => void} onMessage
+   * @param {(end: CallEnd) => void} onCallEnd
+   */
+  constructor(onMessage, onCallEnd) {
+    this.onMessage = onMessage;
+    this.onCallEnd = onCallEnd;
+  }
 
   // login returns when the session is bound and available.
   async login(user, password) {
@@ -51,7 +74,10 @@ class Client {
     this.socket.onmessage = e => this.take(new DOMParser().parseFromString(e.data, 'text/xml').documentElement);
     // Always use the same resource, because the server recognises the browser by it.
     localStorage.resource ??= 'web-' + crypto.randomUUID().slice(0, 8);
-    await this.iq('set', {}, el('bind', { xmlns: 'urn:ietf:params:xml:ns:xmpp-bind' }, el('resource', { xmlns: 'urn:ietf:params:xml:ns:xmpp-bind' }, localStorage.resource)));
+    const bound = await this.iq('set', {}, el('bind', { xmlns: 'urn:ietf:params:xml:ns:xmpp-bind' }, el('resource', { xmlns: 'urn:ietf:params:xml:ns:xmpp-bind' }, localStorage.resource)));
+    this.account = bare(bound.querySelector('jid').textContent);
+    // Carbon copies (XEP-0280) show that another client has taken a call.
+    await this.iq('set', {}, el('enable', { xmlns: nsCarbons }));
     this.send(el('presence', { xmlns: 'jabber:client' }));
   }
 
@@ -74,7 +100,28 @@ class Client {
         el('error', { xmlns: 'jabber:client', type: 'cancel' }, el('service-unavailable', { xmlns: 'urn:ietf:params:xml:ns:xmpp-stanzas' }))));
     } else if (e.localName === 'message') {
       const body = [...e.children].find(c => c.localName === 'body');
-      if (body) this.onMessage((e.getAttribute('from') ?? '').split('/')[0], body.textContent);
+      if (body) this.onMessage(bare(e.getAttribute('from')), body.textContent);
+      this.findCallEnds(e);
+    }
+  }
+
+  /**
+   * findCallEnds reports the ends of calls in a message or its carbon copy.
+   * Only the user's account may send such a copy (XEP-0280 §11).
+   * @param {Element} message
+   */
+  findCallEnds(message) {
+    const from = message.getAttribute('from');
+    const sender = bare(from);
+    const byUser = sender === this.account;
+    const ends = byUser ? endsOfUser : endsOfCaller;
+    for (const child of message.children) {
+      if (child.namespaceURI === nsCarbons && from === this.account) {
+        const original = child.querySelector('forwarded > message');
+        if (original) this.findCallEnds(original);
+      } else if (nsCalls.includes(child.namespaceURI) && ends.includes(child.localName)) {
+        this.onCallEnd({ id: child.getAttribute('id'), action: child.localName, sender, byUser });
+      }
     }
   }
 
@@ -111,6 +158,41 @@ const pushed = [];
 // summarises reports whether a notification has the given text, or its beginning.
 const summarises = ({ body }, text) => body === text || body.endsWith('…') && text.startsWith(body.slice(0, -1));
 
+/**
+ * callEnds has the latest ends of calls. A slow push service can deliver a call
+ * after the page has received its end.
+ * @type {CallEnd[]}
+ */
+const callEnds = [];
+const maxCallEnds = 100;
+
+/** @param {CallEnd} end */
+function addCallEnd(end) {
+  callEnds.push(end);
+  if (callEnds.length > maxCallEnds) callEnds.shift();
+  closeIfOver(end.id);
+}
+
+/**
+ * closeIfOver closes the banner of a call that has ended. The service worker
+ * cannot do that, because the server need not push an end that the page gets.
+ * @param {string | null} id
+ */
+async function closeIfOver(id) {
+  const ends = callEnds.filter(e => e.id === id);
+  const worker = await navigator.serviceWorker?.getRegistration();
+  if (!id || !ends.length || !worker) return;
+  for (const banner of await worker.getNotifications({ tag: id })) {
+    if (banner.data?.type !== 'call') continue;
+    const end = ends.find(e => e.byUser || e.sender === bare(banner.data.from));
+    if (!end) continue;
+    banner.close();
+    if (end.action === 'retract') show(end.sender, 'Missed call');
+  }
+}
+
+new BroadcastChannel('calls').onmessage = event => closeIfOver(event.data);
+
 // After the login, the server delivers the messages that it has stored offline. Each
 // replaces its notification in the list. A recent one has no <delay/>, so only its sender
 // and its text identify it.
@@ -118,7 +200,7 @@ const client = new Client((from, text) => {
   const i = pushed.findIndex(m => m.from === from && summarises(m, text));
   if (i >= 0) pushed.splice(i, 1)[0].item.remove();
   show(from, text);
-});
+}, addCallEnd);
 
 $('login').onsubmit = async event => {
   event.preventDefault();

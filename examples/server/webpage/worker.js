@@ -1,16 +1,27 @@
 // The browser runs this service worker when it receives a push message, even if the
 // page is closed. The message contains a summary in JSON.
 
+// calls tells an open page that the banner of a call is shown.
+const calls = new BroadcastChannel('calls');
+
 self.addEventListener('push', event => {
   let m = { title: 'Messages', body: 'New Message!' };
   try { m = { ...m, ...event.data.json() }; } catch { /* the message has no content */ }
   const rings = m.type === 'call';
   // Each chat and each call has one notification. The end of a call replaces that of the call.
   const tag = m.call ?? (rings ? `call:${m.from}` : m.occupant ?? m.from);
-  event.waitUntil((async () => {
+  // The lock lets the end of a call wait until the call is shown.
+  event.waitUntil(navigator.locks.request(`banner:${tag}`, async () => {
     await (await caches.open('messages')).put(`/message/${Date.now()}-${Math.random()}`, new Response(JSON.stringify(m)));
-    await self.registration.showNotification(m.title, { body: m.body, tag, renotify: !!tag, requireInteraction: rings });
-  })());
+    // Firefox's own banners have three places for requireInteraction. Closing a
+    // banner frees its place, but replacing it does not (nsXULAlerts.cpp).
+    if (rings || m.call) {
+      for (const old of await self.registration.getNotifications({ tag })) old.close();
+    }
+    await self.registration.showNotification(m.title,
+      { body: m.body, data: m, tag, renotify: !!tag, requireInteraction: rings });
+    if (rings) calls.postMessage(m.call);
+  }));
 });
 
 // The browser has renewed its subscription. Only a page that is logged in can register it.
