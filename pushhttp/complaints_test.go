@@ -183,6 +183,22 @@ func TestComplaintStaleToken(t *testing.T) {
 	})
 }
 
+// The page of a message names the error that had disabled the device then.
+func TestComplaintDisabledTwice(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		pages := make(map[string]string)
+		for _, condition := range []string{"item-not-found", "gone"} {
+			s.enable(juliet, phone)
+			s.replies.set(phone.Node, &push.ReplyError{Type: "cancel", Condition: condition})
+			s.lacks(s.write(), "last error")
+			pages[condition] = s.write()
+		}
+		for condition, page := range pages {
+			s.shows(page, "last error was "+condition+".This server had disabled phone")
+		}
+	})
+}
+
 func TestComplaintImportedDevice(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {
 		s.enable(juliet, phone) // without a resource
