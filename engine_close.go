@@ -22,8 +22,8 @@ import (
 // notifications to it after some seconds without a successful publish. If some
 // notifications were neither sent nor kept, the error is an *UnsentError that
 // lists them. Close also returns an *UnsentError if phones may be notified
-// again after the restart, because the Keeper has failed or a publish was still
-// waiting for its reply.
+// again after the restart, because the Keeper has failed, a publish was still
+// waiting for its reply, or the accounts exceed the limit in [Config.Keep].
 //
 // If a push service has replied to a notification with an error, Close does not
 // shorten the waits between the tries. Without a Keeper, Close makes one
@@ -61,9 +61,10 @@ func (e *Engine) Close(ctx context.Context) error {
 	if ctx.Err() == nil {
 		e.sendAndStore(ctx)
 	} else if e.keeper != nil {
-		e.selectHistories() // for the error
+		e.selectHistories(ctx) // for the error
 	}
 	e.closed.Store(true)
+	e.ops.Add(-e.writes.CancelAll()) // they would fail, and delay removeAccounts
 	unclaim(e.cfg.Host, weak.Make(e))
 	e.dispatcher.stop(ctx)
 	e.eachShard(func(s *shard) { deadline.StopTimer(s.timer) })
@@ -180,6 +181,8 @@ type UnsentError struct {
 
 	// unkept is the number of further accounts for which the Keeper has failed.
 	unkept int
+	// leftOut is Engine.historiesLeftOut.
+	leftOut int
 	// unanswered is the number of publishes without a reply, if there is a
 	// Keeper. The next Engine repeats them.
 	unanswered int
@@ -202,6 +205,10 @@ func (e *UnsentError) Error() string {
 	if e.unkept > 0 {
 		text += fmt.Sprintf("; the Keeper has failed for %d accounts, "+
 			"whose phones may ring twice or miss an older notification", e.unkept)
+	}
+	if e.leftOut > 0 {
+		text += fmt.Sprintf("; there was no time or room to store %d or more accounts, "+
+			"whose phones may ring twice", e.leftOut)
 	}
 	if e.unanswered > 0 {
 		text += fmt.Sprintf("; %d publishes had no reply yet, "+
@@ -382,7 +389,7 @@ const compareTime = 20 * time.Millisecond
 // removeAccounts removes all accounts from memory. It returns an *UnsentError
 // if anything is lost with them, and otherwise nil.
 func (e *Engine) removeAccounts() error {
-	lost := UnsentError{unkept: int(e.restoring.replaced.Load())}
+	lost := UnsentError{unkept: int(e.restoring.replaced.Load()), leftOut: e.historiesLeftOut}
 	var spent time.Duration
 	for en := range e.accounts {
 		lost.Undecided = append(lost.Undecided, e.dropDeferred(en)...)
@@ -404,7 +411,7 @@ func (e *Engine) removeAccounts() error {
 	if e.keeper != nil {
 		lost.unanswered = e.dispatcher.unanswered()
 	}
-	if len(lost.Unsent)+len(lost.Undecided)+lost.unkept+lost.unanswered == 0 {
+	if len(lost.Unsent)+len(lost.Undecided)+lost.unkept+lost.leftOut+lost.unanswered == 0 {
 		return nil
 	}
 	slices.SortStableFunc(lost.Unsent, func(a, b Unsent) int {

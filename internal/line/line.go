@@ -183,6 +183,20 @@ func (l *Line) Waiting() int {
 	return l.calls.Len() + l.others.Len()
 }
 
+// CancelAll removes the waiting tasks, and returns their number. It is only for
+// a Line whose tasks come from Go.
+func (l *Line) CancelAll() (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, waiting := range [...]*list.List{&l.calls, &l.others} {
+		n += waiting.Len()
+		for waiting.Len() > 0 {
+			l.remove(waiting.Front().Value.(*Task))
+		}
+	}
+	return n
+}
+
 // Hurry lets a waiting task go first, because a phone call now waits for it.
 func (t *Task) Hurry() {
 	l := t.line

@@ -2,6 +2,7 @@ package sqlstore_test
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"log/slog"
@@ -11,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -97,7 +100,12 @@ func (s *bigServer) start() {
 func (s *bigServer) stop() {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	if err := s.host.Close(ctx); err != nil {
+	err := s.host.Close(ctx)
+	var lost *push.UnsentError
+	if len(s.sessions) > 100_000 && errors.As(err, &lost) { // see push.Config.Keep
+		assert.Zero(s, len(lost.Unsent)+len(lost.Undecided))
+		assert.NotContains(s, err.Error(), "Keeper has failed")
+	} else if err != nil {
 		s.Errorf("Close: %.200s", err)
 	}
 	s.host = nil

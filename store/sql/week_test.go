@@ -61,6 +61,16 @@ func TestWeek(t *testing.T) {
 			s.stop("stop without sessions")
 		})
 	}
+	t.Run("EndedSessions", func(t *testing.T) {
+		s := newAgedServer(t, push.KeepLate, aged)
+		s.start((*agedAccount).restoreSessions)
+		for _, a := range s.accounts {
+			a.sessions = nil // without a call of State, the Host ends them
+		}
+		s.stop("stop")
+		s.start((*agedAccount).storeQueuesOffline)
+		s.stop("stop without sessions")
+	})
 }
 
 // agedAccount is what a stopped server has stored for an account.
@@ -211,14 +221,21 @@ func newAgedServer(t *testing.T, keep push.KeepMode, aged []agedAccount) *agedSe
 		called: make(chan time.Time, 1), owed: make(map[string]bool),
 	}
 	store := s.database.fast().open(t, nil)
-	for i := range *weekAccounts {
-		a := aged[i%len(aged)].renamed(week.Name(i))
-		_, err := store.Enable(ctx, a.registration, 0)
-		require.NoError(t, err)
-		require.NoError(t, store.Keep(ctx, week.Name(i), a.snapshot))
-		a.snapshot = nil
-		s.accounts = append(s.accounts, a)
+	s.accounts = make([]*agedAccount, *weekAccounts)
+	var all sync.WaitGroup // simultaneous writes share their commits
+	for first := range aged {
+		all.Go(func() {
+			for i := first; i < len(s.accounts); i += len(aged) {
+				a := aged[first].renamed(week.Name(i))
+				_, err := store.Enable(ctx, a.registration, 0)
+				assert.NoError(t, err)
+				assert.NoError(t, store.Keep(ctx, week.Name(i), a.snapshot))
+				a.snapshot = nil
+				s.accounts[i] = a
+			}
+		})
 	}
+	all.Wait()
 	key := push.Key{Service: "push.example.net", Node: "phone"}
 	_, err := store.Enable(ctx, push.Registration{Account: callee, Key: key}, 0)
 	require.NoError(t, err)
@@ -250,13 +267,19 @@ func (s *agedServer) start(restore func(*agedAccount, *pushhost.Host)) {
 	began := time.Now()
 	store := s.database.open(s.t, nil)
 	cfg := push.Config{Store: store, Publisher: s, Keep: s.keep}
-	if s.host == nil {
-		// The first start reads the snapshots of all copies, which can be far
-		// more than Close would have stored.
+	// The first start reads the snapshots of all copies, which can be far more
+	// than Close would have stored. Its call would expire meanwhile.
+	isFirst := s.host == nil
+	if isFirst {
 		cfg.StoreTimeout = 10 * time.Minute
+		cfg.HookTimeout = cfg.StoreTimeout
 	}
 	host, engine := newAgedHost(s.t, cfg)
 	s.host = host
+	if isFirst {
+		_, err := engine.Handle(ctx, push.Ping{Account: "nobody@example.com"}) // waits for them
+		require.NoError(s.t, err)
+	}
 	s.host.Offline(callee, xmlf(`<message type="chat" from="romeo@example.net/a" to=%q>`+
 		`<propose xmlns="urn:xmpp:jingle-message:0" id="%d"/></message>`, callee, began.UnixNano()))
 	for _, a := range s.accounts {
@@ -277,7 +300,7 @@ func (s *agedServer) start(restore func(*agedAccount, *pushhost.Host)) {
 	}
 	require.Eventually(s.t, haveRung, 2*time.Minute, 10*time.Millisecond, "rings were lost")
 	isIdle := func() bool { return probe.Sizes(engine)["operations"] == 0 }
-	require.Eventually(s.t, isIdle, 2*time.Minute, 100*time.Millisecond)
+	require.Eventually(s.t, isIdle, 10*time.Minute, 100*time.Millisecond)
 }
 
 func (s *agedServer) waitForEvents() {
@@ -323,6 +346,12 @@ func (s *agedServer) stop(name string) {
 	if err != nil {
 		s.t.Fatalf("Close: %v", err)
 	}
+	stored := 0
+	for _, err := range s.database.open(s.t, nil).Kept(s.t.Context()) {
+		require.NoError(s.t, err)
+		stored++
+	}
+	s.t.Logf("%d accounts are stored", stored)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	assert.Zero(s.t, s.doubled, "phones have rung twice")
