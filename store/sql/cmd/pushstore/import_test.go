@@ -199,6 +199,7 @@ func TestImportErrors(t *testing.T) {
 		device + ",,2026-02-30,":                      "line 5: enabled is not a time",
 		"a@example.com,push.example.net,NULL,,,,":     "line 5: node is NULL",
 		device + `,,,"a"b`:                            "line 5: a quote within quotes",
+		device + `,,,"a";`:                            `only "," may follow the closing quote of column 7`,
 		device + strings.Repeat("x", maxRowBytes):     "line 5: it is longer",
 		device + ",,4000000000,":                      "line 5: enabled is in the future",
 		device + ",,01/02/2026,":                      "line 5: enabled does not show whether the day",
