@@ -62,8 +62,14 @@ local function export(host, rows)
 		local registrations, err = store:get(user);
 		assert(not err, err);
 		for _, r in pairs(registrations or {}) do
+			local client, resource = r.client_id or "", r.resource or "";
+			-- A Snikket server stores its app's resource as the client ID
+			-- (mod_snikket_client_id). The app for iOS sends no ID.
+			if client:find("^Snikket%.") then
+				client, resource = "", client;
+			end
 			table.insert(rows, row {
-				user .. "@" .. host, r.jid, r.node or "", r.client_id or "", r.resource or "",
+				user .. "@" .. host, r.jid, r.node or "", client, resource,
 				r.timestamp and ("%d"):format(r.timestamp) or "", options(r),
 			});
 		end
