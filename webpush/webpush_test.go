@@ -974,7 +974,7 @@ func TestLongEndpoint(t *testing.T) {
 	// The second path is too long only when it is escaped.
 	for _, path := range []string{strings.Repeat("a", 3000), strings.Repeat("ä", 500)} {
 		iq := register("https://"+vendorName+"/"+path, device.New())
-		session := push.SessionID{Account: juliet, ID: "s"}
+		session := push.SessionID{Account: "juliet@example.com", ID: "s"}
 		q, err := new(webpush.Publisher).ParseRequest(session, []byte(iq))
 		require.NoError(t, err)
 		require.NotNil(t, q.Refusal)
