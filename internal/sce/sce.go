@@ -216,7 +216,7 @@ func (s *Stanza) Envelope(limit int) ([]byte, error) {
 		func() { s.removeOthers(identifies) },
 	} {
 		smaller()
-		if b := s.append(nil); len(b)+envelopeBytes <= limit {
+		if b := s.appendUpTo(nil, limit); len(b)+envelopeBytes <= limit {
 			return addEnvelope(b, limit), nil
 		}
 	}
@@ -450,9 +450,13 @@ func withoutQuotations(text string) string {
 }
 
 // append appends the XML that the envelope's <forwarded/> contains.
-func (s *Stanza) append(b []byte) []byte {
+func (s *Stanza) append(b []byte) []byte { return s.appendUpTo(b, stanzaxml.MaxBytes) }
+
+// appendUpTo is like append. A result of more than limit bytes can be
+// incomplete.
+func (s *Stanza) appendUpTo(b []byte, limit int) []byte {
 	for _, e := range s.forwarded {
-		b = e.Append(b)
+		b = e.AppendUpTo(b, limit)
 	}
 	return b
 }

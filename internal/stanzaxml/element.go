@@ -157,9 +157,13 @@ func (e *Element) Add(child *Element) { e.Nodes = append(e.Nodes, Node{Element: 
 func (e *Element) Children() []*Element {
 	var children []*Element
 	for _, n := range e.Nodes {
-		if n.Element != nil {
-			children = append(children, n.Element)
+		if n.Element == nil {
+			continue
 		}
+		if children == nil {
+			children = make([]*Element, 0, len(e.Nodes))
+		}
+		children = append(children, n.Element)
 	}
 	return children
 }
@@ -193,24 +197,28 @@ func (e *Element) SetText(text string) { e.Nodes = []Node{{Chars: text}} }
 // from that of its parent. So a small stanza that uses a long namespace in many
 // elements would take gigabytes. Once dst exceeds MaxBytes, Append omits
 // further attributes and content. A Reader refuses such a result.
-func (e *Element) Append(dst []byte) []byte { return e.append(dst, "") }
+func (e *Element) Append(dst []byte) []byte { return e.AppendUpTo(dst, MaxBytes) }
 
-func (e *Element) append(dst []byte, outer string) []byte {
+// AppendUpTo is like Append, for a caller that needs the XML only if the result
+// has at most limit bytes. A longer result can be incomplete.
+func (e *Element) AppendUpTo(dst []byte, limit int) []byte { return e.append(dst, "", limit) }
+
+func (e *Element) append(dst []byte, outer string, limit int) []byte {
 	dst = append(dst, "<"+e.Name.Local...)
 	if e.Name.Space != outer {
 		dst = AppendAttr(dst, "xmlns", EncodeSeparators(e.Name.Space))
 	}
-	dst = e.appendAttrs(dst)
+	dst = e.appendAttrs(dst, limit)
 	if len(e.Nodes) == 0 {
 		return append(dst, "/>"...)
 	}
 	dst = append(dst, '>')
 	for _, n := range e.Nodes {
-		if len(dst) > MaxBytes {
+		if len(dst) > limit {
 			break
 		}
 		if n.Element != nil {
-			dst = n.append(dst, e.Name.Space)
+			dst = n.append(dst, e.Name.Space, limit)
 		} else {
 			dst = AppendEscaped(dst, n.Chars)
 		}
@@ -218,10 +226,10 @@ func (e *Element) append(dst []byte, outer string) []byte {
 	return append(dst, "</"+e.Name.Local+">"...)
 }
 
-func (e *Element) appendAttrs(dst []byte) []byte {
+func (e *Element) appendAttrs(dst []byte, limit int) []byte {
 	prefixes := 0
 	for _, a := range e.Attrs {
-		if len(dst) > MaxBytes {
+		if len(dst) > limit {
 			break
 		}
 		if HasSeparator(a.Name.Space) {
