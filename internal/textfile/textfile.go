@@ -10,8 +10,9 @@ import (
 // maxSize limits the files of Read, in bytes.
 const maxSize = 1 << 20
 
-// Read is like os.ReadFile, for a key or a certificate. It refuses more than
-// 1 MB, because an operator can name a huge file or a device by mistake.
+// Read is like os.ReadFile, for a key, a certificate or settings. It refuses
+// more than 1 MB, because an operator can name a huge file or a device by
+// mistake.
 func Read(name string) ([]byte, error) {
 	f, err := os.Open(name)
 	if err != nil {
