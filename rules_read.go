@@ -35,38 +35,22 @@ type readSign struct {
 func (sign *readSign) reads(hash uint64, regs []*registration) bool {
 	p := &sign.place
 	i, inEvent := p.eventOrder[hash]
-	switch {
-	case inEvent && i > p.eventIndex:
+	if inEvent && i > p.eventIndex {
 		return false
-	case !sign.needsEvidence():
-		return true
-	case p.arrivedAfter.Has(hash):
-		return false
-	case inEvent:
+	}
+	if !sign.needsEvidence() {
 		return true
 	}
-	// The host can report a leftover more than once, so it may only seem to
-	// follow the message. That is too little evidence to cancel an alert.
-	isPending := func(r *registration) bool { return r.pace.isPending(hash) }
-	if p.source == signLeftover && slices.ContainsFunc(regs, isPending) {
-		return false
-	}
-	// A queue keeps the order of a chat (RFC 6120 §10.1). So the copy follows the
-	// messages that are in its queue already, or were acknowledged.
-	if p.queue != nil {
-		if s := p.queue.notified.Find(hash); s != nil && s.Has(seen.Queued|seen.NoRepeat) {
-			return true
-		}
-	}
-	return p.arrivedBefore.Has(hash)
+	// If a queue is passed on, an old copy comes to stand behind newer messages.
+	return (inEvent || p.follows(hash, regs)) && !p.arrivedAfter.Has(hash)
 }
 
 // needsEvidence reports whether the sign names no message and may be old. It
 // then reads only the messages that are known to precede it.
 func (sign *readSign) needsEvidence() bool {
 	p := &sign.place
-	mayBeOld := p.source == signQueued || p.source == signLeftover || p.arrivedAfter.Len() > 0
-	return sign.upTo == "" && mayBeOld
+	isRepeated := p.arrivedAfter.Len() > 0
+	return sign.upTo == "" && (p.source == signQueued || p.source == signLeftover || isRepeated)
 }
 
 // isOn reports whether the user has read the chat on the device of r.
@@ -78,9 +62,10 @@ func (sign *readSign) isOn(r *registration) bool {
 // signPlace is after all of them.
 type signPlace struct {
 	source signSource
-	// If the host has reported the original of a copy, these messages arrived
-	// before and after it. Only devices with a session remember that.
-	arrivedBefore, arrivedAfter recent.Deliveries
+	// If the host has reported the original of a copy, arrival is its time, and
+	// arrivedAfter has the later messages that were left to a session.
+	arrival      unixSeconds
+	arrivedAfter recent.Deliveries
 	// eventOrder has the index of each stanza of the sign's event, by its hash.
 	// It can be nil. eventIndex is the index of the sign.
 	eventOrder map[uint64]int
@@ -99,10 +84,28 @@ const (
 	signLeftover                    // a copy is unacknowledged, or stored offline
 )
 
+// follows reports whether a copy comes after a message of an earlier event.
+func (p *signPlace) follows(hash uint64, regs []*registration) bool {
+	// Leftovers are reported in no fixed order, so they cancel no alert.
+	isPending := func(r *registration) bool { return r.pace.isPending(hash) }
+	if p.source == signLeftover && slices.ContainsFunc(regs, isPending) {
+		return false
+	}
+	return slices.ContainsFunc(regs, func(r *registration) bool {
+		s := r.notified.Find(hash)
+		if s == nil {
+			return false
+		}
+		// The message is in the copy's queue already, or was acknowledged.
+		isAhead := r == p.queue && (s.Has(seen.Queued) || s.Has(seen.NoRepeat))
+		return isAhead || s.At < p.arrival
+	})
+}
+
 // placeOf returns the place of the stanza st, which has the index i in the
 // current event.
 func (ap *applier) placeOf(st *Stanza, i int) signPlace {
-	p := signPlace{eventOrder: ap.order, eventIndex: i}
+	p := signPlace{source: signLeftover, eventOrder: ap.order, eventIndex: i}
 	switch event := ap.in.event; {
 	case event == onArchiveAdded && addr.Bare(st.From) == ap.in.account:
 		p.source = signSent
@@ -110,17 +113,15 @@ func (ap *applier) placeOf(st *Stanza, i int) signPlace {
 		p.source = signReflected
 	case event == onStanzaQueued:
 		p.source = signQueued
-	default:
-		p.source = signLeftover
 	}
 	if ap.session != nil && !st.NotQueued {
 		p.queue = ap.session.bound
 	}
 	for _, r := range ap.acct.regs {
-		if before, after, found := r.deliveries.Cut(ap.acct.hash(st.ID)); found {
-			p.arrivedBefore = before
+		arrival, after := r.deliveries.Since(ap.acct.hash(st.ID))
+		if arrival != 0 && (p.arrival == 0 || r == p.queue) {
+			p.arrival = arrival
 			p.arrivedAfter = after
-			break
 		}
 	}
 	return p
@@ -152,8 +153,7 @@ func (a *Account) handleOwn(st *Stanza, place signPlace, now time.Time, e *Effec
 	a.markRead(readSign{chat: chat, upTo: upTo, session: session, place: place}, now, e)
 }
 
-// ignoresStrangers reports whether a client wants no notifications for messages
-// of strangers.
+// ignoresStrangers reports whether a client wants no alerts from strangers.
 func ignoresStrangers(w *wishes.Wishes) bool { return w.IgnoreUnknown }
 
 // handleReflection handles the current stanza st, which the user has sent to a

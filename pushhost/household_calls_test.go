@@ -258,3 +258,17 @@ func TestOnlyAnArchivedCallHasAStanzaID(t *testing.T) {
 		})
 	}
 }
+
+func TestEndOfALongCallAfterARestart(t *testing.T) {
+	inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+		h.romeoCalls()
+		h.phone.ackAll()
+		h.after(70 * time.Second)
+		require.NoError(h, h.Close(h.Context()))
+		h.start()
+		h.phone = new(countingClient)
+		h.desk = new(countingClient)
+		h.romeoHangsUp()
+		require.Equal(h, "plain+end", h.kinds(time.Second))
+	})
+}

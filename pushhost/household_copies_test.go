@@ -229,3 +229,24 @@ func TestManyTextsOfOneSender(t *testing.T) {
 		require.Equal(h, "Come", carried[0].Stanza.Body)
 	})
 }
+
+// A laptop's expired queue has the copy of Juliet's typing notice. In the
+// phone's queue, it comes to stand behind Romeo's newer message.
+func TestPassedOnOwnCopyReadsNothing(t *testing.T) {
+	typing := el(`<message from=%q><sent xmlns="urn:xmpp:carbons:2">`+
+		`<forwarded xmlns="urn:xmpp:forward:0"><message xmlns="jabber:client" type="chat" `+
+		`from="%s/desk" to="romeo@example.net">%s</message></forwarded></sent></message>`,
+		juliet, juliet, composing)
+	inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+		laptop := h.login("laptop")
+		laptop.Disconnected()
+		laptop.ToClient(typing)
+		h.phone.get(typing)
+		h.phone.ackAll()
+		time.Sleep(5 * time.Minute)
+		h.from("romeo", "1", hello)
+		laptop.Close()
+		h.phone.get(typing)
+		require.Equal(h, "important", h.kinds(time.Hour))
+	})
+}

@@ -36,7 +36,8 @@ func (s *Session) reportMessage(st push.Stanza) {
 	e := s.queue.last()
 	st = s.account.withNicks(st, s.account.nicksIn)
 	st.ID = s.ensureID(e)
-	st.History = e.message.history || e.isSecondCopy(&st)
+	st.History = e.message.history
+	e.markPassedOn(&st)
 	if s.disconnected {
 		s.account.raise(push.StanzaQueued{Session: s.ID(), Stanza: st})
 	} else {
@@ -126,9 +127,12 @@ func (e *entry) mayBeFromStorage() bool {
 	return isParsed && e.mayAlert && e.message != nil && e.message.id != "" && !e.message.reported
 }
 
-// isSecondCopy reports whether entryOfCopy has silenced the entry's stanza st.
-func (e *entry) isSecondCopy(st *push.Stanza) bool {
-	return e.message != nil && !e.mayAlert && mayAlert(st)
+// markPassedOn changes the entry's stanza st if it comes from an ended session.
+// A second copy is no news, and the user's old message reads nothing.
+func (e *entry) markPassedOn(st *push.Stanza) {
+	isSecondCopy := e.message != nil && !e.mayAlert && mayAlert(st) // see entryOfCopy
+	st.History = st.History || isSecondCopy
+	st.Automatic = st.Automatic || e.doubtful && st.Content == push.ContentSent
 }
 
 // frozenEntry is an entry that a step can use without account.mu.
@@ -168,7 +172,8 @@ func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
 	if st.ID == "" {
 		st.ID = s.idFor(e.number, contentKey(&st))
 	}
-	st.History = st.History || e.history || e.isSecondCopy(&st)
+	st.History = st.History || e.history
+	e.markPassedOn(&st)
 	_, isRequest := e.Element.(*subscription)
 	isAnswered := isRequest && !e.mayAlert
 	return st, !isReply && !isAnswered
