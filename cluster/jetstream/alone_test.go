@@ -199,3 +199,28 @@ func TestChatIsReadWhileAlone(t *testing.T) {
 		})
 	}
 }
+
+// Juliet's question reaches the log after Romeo's answer, which stays unread.
+func TestLateQuestionReadsNoAnswer(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	chat := func(id, from, to string) push.Event {
+		const format = `<message type="chat" from="%s/a" to="%s"><body>Hi</body></message>`
+		st, err := push.ParseStanza(id, fmt.Appendf(nil, format, from, to))
+		require.NoError(t, err)
+		return push.ArchiveAdded{Account: juliet, Stanza: st}
+	}
+	svc := new(double.Publisher)
+	n := join(t, restrictedConn(t), "a", svc, func(c *Config) { c.Alone = true })
+	handle(t, n, enable(juliet))
+	alone := newAloneDecider(n) // the node does not report its events
+	defer alone.cancel()
+	_, ok := alone.decide(chat("m1", juliet, "romeo@example.net"), nil)
+	require.True(t, ok)
+	handle(t, n, chat("m2", "romeo@example.net", juliet))
+	awaitSent(t, svc, 1)
+	require.True(t, alone.reportOldest(t.Context()))
+	alone.closeEngine()
+	handle(t, n, chat("m3", nurse, juliet))
+	assert.Equal(t, 2, awaitSent(t, svc, 2).Unread)
+}

@@ -50,7 +50,8 @@ func TestStorageLimit(t *testing.T) {
 	})
 	t.Run("of the server", func(t *testing.T) {
 		t.Parallel()
-		overfill(t, dial(t, restrictedNATS(t, func(o *server.Options) { o.JetStreamMaxStore = 24 << 20 })))
+		s := restrictedNATS(t, func(o *server.Options) { o.JetStreamMaxStore = 24 << 20 })
+		overfill(t, dial(t, s))
 	})
 }
 

@@ -826,3 +826,36 @@ func TestAcknowledgedBeforeReportOfOtherNode(t *testing.T) {
 	s.happens(nodeB, push.AckDelayed{Session: julietsPhone, Stanzas: lost})
 	assert.Equal(t, []string{"m2"}, s.notified)
 }
+
+// Juliet's question in a room is decided again after her phone's node has died,
+// or has reported a logout late. It must not read the answer, whose
+// notification still waits for her tablet.
+func TestRepeatedLineReadsNoAnswer(t *testing.T) {
+	account := julietsPhone.Account
+	tablet := push.Key{Service: "push.example.net", Node: "tablet"}
+	question := fromRoom("q", julietsPhone.ID)
+	question.Stanza.From = "verona@rooms.example.net/Jul"
+	question.Stanza.Info = &push.ChatInfo{Nick: "Jul"}
+	answer := fromRoom("m1", julietsPhone.ID)
+	answer.Stanza.Body = "Here, Jul"
+	answer.Stanza.Info = question.Stanza.Info
+	enable := push.PushEnable{Session: push.SessionID{Account: account}, Key: tablet}
+	ack := push.Acknowledged{Session: julietsPhone, IDs: []string{"q"}}
+	end := push.SessionClose{Session: julietsPhone}
+	for name, events := range map[string][]push.Event{
+		"connected":    {question, answer},
+		"acknowledged": {question, ack, answer},
+		"late logout":  {question, end, answer, Late(end, time.Minute)},
+	} {
+		for _, delay := range []time.Duration{time.Second, 4 * time.Minute} {
+			s := newStory(t)
+			s.happens(nodeA, enable)
+			s.happens(nodeB, events...)
+			s.takeOver()
+			s.now = s.now.Add(delay)
+			s.Down(nodeB, time.Time{}, s.now, new(Out))
+			n, _ := s.Begin(Ref{Account: account, Key: tablet}, s.now, new(Out))
+			assert.Equal(t, push.ClassImportant, n.Class, "%s, after %v", name, delay)
+		}
+	}
+}
