@@ -9,6 +9,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/pushtest"
 )
 
 // This file lets the server of server_test.go resume a session whose old
@@ -23,6 +24,12 @@ func (s *server) takeOver(c *client) bool {
 		c.Stream.Conn().Close()
 	case "reports a loss first":
 		s.reportLoss(c)
+	case "sends a conflict":
+		s.send(c, tokens(`<error xmlns="http://etherx.jabber.org/streams">`+
+			`<conflict xmlns="urn:ietf:params:xml:ns:xmpp-streams"/></error>`))
+	case "refuses for good":
+		c.unresumable = true
+		return false
 	default:
 		return false
 	}
@@ -59,6 +66,7 @@ func TestIntegrationTakeover(t *testing.T) {
 		{habit: "refuses", want: none},
 		{habit: "leaves the old connection open", want: none},
 		{habit: "closes the old connection", want: none},
+		{habit: "sends a conflict", want: none},
 		{habit: "reports a loss first", want: none},
 		{habit: "reports a loss first", mistake: "reports the loss twice", want: "^hint: .*\n$"},
 		{habit: "leaves the old connection open", mistake: "reports the loss late", want: rings},
@@ -77,5 +85,24 @@ func TestIntegrationTakeover(t *testing.T) {
 				assert.Regexp(t, c.want, f.String())
 			})
 		}
+	}
+}
+
+// If a resumption ID is valid for only one try, the client cannot log out after
+// a refusal. Its session must still end before the server's cleanup.
+func TestIntegrationEndsARefusedSession(t *testing.T) {
+	testenv.Long(t)
+	for name, b := range map[string]build{
+		"by Expire":      {},
+		"by a new login": {local: true, byHand: true},
+	} {
+		b.sm = true
+		b.stores = true
+		b.archive = true
+		b.failOnHints = true
+		b.habit = "refuses for good"
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
+		})
 	}
 }

@@ -74,6 +74,7 @@ type server struct {
 type client struct {
 	*mellium.Session
 	managed, asleep bool
+	unresumable     bool
 	received, acked int
 	unacked         []pushhost.Tokens
 	expiry          *time.Timer
@@ -209,7 +210,7 @@ func (s *server) serve(conn net.Conn) {
 		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool {
 			return c.JID.String() == id
 		})]
-		if c.asleep {
+		if c.asleep && !c.unresumable {
 			c.expiry.Stop()
 		} else if !s.takeOver(c) {
 			s.mu.Unlock()

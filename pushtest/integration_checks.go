@@ -482,7 +482,7 @@ func checkTakeover(c *check) {
 	time.Sleep(quietTime) // a slow server must notice that
 	if err != nil {
 		c.skip("the server refuses such a resumption")
-		c.server.Resume(c.phone) // an expiry can take long
+		c.endRefusedSession()
 		return
 	}
 
@@ -493,6 +493,30 @@ func checkTakeover(c *check) {
 		c.reportTakeover(isDelivered)
 	}
 	c.logOut(c.phone)
+}
+
+// endRefusedSession ends the phone's session after a refused resumption, so
+// that the session does not outlive the test. An expiry can take long, so the
+// phone first tries to resume and log out. That fails if the server accepts a
+// resumption ID for only one try.
+func (c *check) endRefusedSession() {
+	for range 2 {
+		if err := c.phone.tryLogin(); err == nil {
+			c.phone.settle()
+			c.logOut(c.phone)
+			return
+		}
+		time.Sleep(quietTime)
+	}
+	c.devices = nil
+	switch {
+	case !c.hasSpareSession(c.phone.account): // the refusal has ended the session
+	case c.clients.cfg.Expire != nil:
+		c.phone.Cut()
+		c.phone.Close()
+	default: // most servers replace a session that has the same resource
+		c.logOut(c.logIn("juliet", "phone"))
+	}
 }
 
 // reportTakeover reports that the phone has rung in checkTakeover. If the
