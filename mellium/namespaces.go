@@ -82,7 +82,7 @@ func (c *spaceCounter) spaceLen(start xml.StartElement) int {
 // namespace of an attribute (encoding/xml, createAttrPrefix).
 func prefixLen(space string) int {
 	prefix := path.Base(space)
-	if strings.Contains(prefix, ":") {
+	if strings.ContainsAny(prefix, ":%") { // encodeSeparators writes "%", which no name has
 		return len("_")
 	}
 	return len(prefix)

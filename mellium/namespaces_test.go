@@ -85,6 +85,7 @@ func FuzzGrowth(f *testing.F) {
 		}
 	}
 	f.Add(`"`, uint16(100), `<a/>`, uint16(300))
+	f.Add(" ", uint16(15), `<a q:b="" r:b=""/>`, uint16(270))
 	f.Add("n", uint16(115), `<a/>`, uint16(4000))
 	f.Add("n", uint16(99), `<a p:b="" q:b="" r:b=""/>`, uint16(300))
 	f.Add("n", uint16(5000), `<p:a xmlns=""><a/><a/><a/></p:a>`, uint16(1))
