@@ -84,15 +84,15 @@ var limits = map[string]limit{
 		file:  "pending_cancel.go",
 		words: "A marker for it does not read the earlier messages",
 	},
-	"alert: for an acknowledged message, after a restart": {
+	"alert: after a restart, for another client's copy of acknowledged news": {
 		story: "plain open tablet: romeo restart-keep restart",
 		file:  "engine_keep.go",
 		words: "The phone acknowledged the message before the restart",
 	},
-	"alert: for news that was shown, after a restart": {
+	"alert: after a restart, for an unacknowledged copy from offline storage": {
 		story: "plain out alone: romeo restart login-noack",
 		file:  "engine_keep.go",
-		words: "A restart can still cause a needless alert",
+		words: "the phone does not acknowledge the copy from offline storage",
 	},
 	"badge: counts a message before the marked one": {
 		story: "siskin out alone: romeo login-noack romeo laptop-marks",
@@ -102,9 +102,9 @@ var limits = map[string]limit{
 	"badge: too high, after a restart": {
 		story: "siskin asleep: romeo restart peeks nurse",
 		file:  "engine_keep.go",
-		words: "A restart can still cause a needless alert",
+		words: "After a restart, the unread count can include messages",
 	},
-	"text: before its correction, in a replaced session": {
+	"text: before its correction, and the phone has connected": {
 		story: "siskin dead: romeo romeo-corrects login",
 		file:  "pending_cancel.go",
 		words: "A message that was left to a session can alert with its first text",
@@ -117,7 +117,7 @@ var limits = map[string]limit{
 	"no wake-up: the alert's reply is missing": {
 		story: "plain asleep mute: romeo minute laptop-marks",
 		file:  "pending_cancel.go",
-		words: "It is taken out, and a notification without messages is not sent",
+		words: "not woken for an alert that waits for a retry after a lost reply",
 	},
 	"wake-up: changes nothing": {
 		story: "plain asleep: romeo romeo-retracts laptop-writes",

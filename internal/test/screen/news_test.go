@@ -27,8 +27,9 @@ type news struct {
 
 // A fact is something that has happened to a message or a call.
 type fact struct {
-	at time.Time
-	on *client // where Juliet has done it, or nil
+	at         time.Time
+	on         *client // where Juliet has done it, or nil
+	wasOffline bool    // the server has stored its stanza offline
 }
 
 // ringTime is the time after which a call no longer rings.
@@ -166,8 +167,10 @@ func (f *fact) isIn(stanzas []stanza) bool {
 // isDue reports whether the server has stopped waiting for the phone to
 // acknowledge f, and is not about to queue or store f.
 func (s *screen) isDue(f *fact) bool {
-	willStore := func(c *client) bool { return c.link == out && f.isIn(c.queue) }
-	isOnItsWay := f.isIn(s.phone.held) || slices.ContainsFunc(s.world.clients, willStore)
+	// Each queue that ends can bring the repeat that linkChanged allows.
+	mayRepeat := s.phone.link == out && s.view(f).maybeTold
+	mayStore := func(c *client) bool { return (c.link == out || mayRepeat) && f.isIn(c.queue) }
+	isOnItsWay := f.isIn(s.phone.held) || slices.ContainsFunc(s.world.clients, mayStore)
 	return s.phone.link.isAway() && !isOnItsWay
 }
 

@@ -161,14 +161,23 @@ func (s *screen) isLate(f *fact, useless time.Time) bool {
 func (s *screen) hasFailedSince(f *fact) bool { return !s.failedAt.Before(f.at) }
 
 func (s *screen) silentCallKind(call *news) string {
-	isLaterCall := func(c *news) bool { return c.isCall && c.sent.at.After(call.sent.at) }
 	switch {
 	case s.hasConnectedAfterLoss(call):
 		return "no ring: the publish is lost, and the app connects"
-	case s.app.ringsOnlyByPush && s.anyNews(isLaterCall):
+	case s.isHidden(call):
 		return "no ring: a second call hides the first"
 	}
 	return "no ring"
+}
+
+// isHidden reports whether an app that shows one stanza has not rung for a
+// call, but for another that began during it.
+func (s *screen) isHidden(call *news) bool {
+	hides := func(c *news) bool {
+		overlaps := c.sent.at.After(call.sent.at) && c.sent.at.Before(call.ringsUntil())
+		return overlaps && s.view(c.sent).rang
+	}
+	return s.app.ringsOnlyByPush && call.isCall && !s.view(call.sent).rang && s.anyNews(hides)
 }
 
 // seemsSent reports whether a publish that may have had m was lost without an
@@ -262,7 +271,11 @@ func (s *screen) alert(n notification) {
 
 func (s *screen) needlessAlertKind(subjects []*news) string {
 	w := s.world
-	unacked := filter(subjects, func(m *news) bool { return !s.view(m.sent).acked })
+	isAcked := func(m *news) bool { return s.view(m.sent).acked }
+	unacked := filter(subjects, func(m *news) bool { return !isAcked(m) })
+	stored := filter(subjects, func(m *news) bool {
+		return m.sent.wasOffline && w.precedesRestart(m)
+	})
 	switch {
 	case slices.ContainsFunc(unacked, s.isAnsweredHere):
 		return "alert: she has written on the phone, which has not acknowledged"
@@ -270,8 +283,10 @@ func (s *screen) needlessAlertKind(subjects []*news) string {
 		return "alert: for forgotten news"
 	case slices.ContainsFunc(subjects, s.precedesMarked):
 		return "alert: for a message before the marked one"
-	case slices.ContainsFunc(subjects, w.precedesRestart):
-		return "alert: for " + s.whyNoNews(subjects[len(subjects)-1]) + ", after a restart"
+	case slices.ContainsFunc(stored, isAcked):
+		return "alert: after a restart, for another client's copy of acknowledged news"
+	case len(stored) > 0:
+		return "alert: after a restart, for an unacknowledged copy from offline storage"
 	}
 	return "alert: for " + s.whyNoNews(subjects[len(subjects)-1])
 }
@@ -308,7 +323,7 @@ func (s *screen) judgeText(n notification, subjects []*news) {
 	case n.Text == m.id && m.corrected != nil && s.app.push2:
 		s.fault("text: before its correction, with Push 2.0")
 	case n.Text == m.id && m.corrected != nil && s.connectedAt.After(m.sent.at):
-		s.fault("text: before its correction, in a replaced session")
+		s.fault("text: before its correction, and the phone has connected")
 	case n.Text == m.id && m.corrected != nil:
 		s.fault("text: before its correction")
 	case n.Text != m.id && n.Text != m.id+"*":
@@ -347,6 +362,8 @@ func (s *screen) needlessWakeUpKind(n notification) string {
 	switch {
 	case n.endsCall && s.anyNews(endedWhileOpen):
 		return "wake-up: for a call's end that the phone has acknowledged"
+	case n.endsCall && s.anyNews(s.isHidden):
+		return "no ring: a second call hides the first"
 	case n.endsCall:
 		return "wake-up: for the end of a call that does not ring"
 	case s.needlessWakeUps > len(s.world.news):

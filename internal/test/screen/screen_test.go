@@ -11,7 +11,7 @@
 //
 //	go test -v                 print each kind with its shortest story
 //	go test -update            write the counts
-//	go test -run Story -story 'plain open: call hangup'
+//	go test -run Story -v -story 'plain open: call hangup'
 //	go test -run Explore -steps 4 -setup 'siskin asleep' -show 5 -timeout 1h
 package screen
 

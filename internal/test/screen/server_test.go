@@ -364,6 +364,7 @@ func (w *world) storeIfUndelivered(s stanza) {
 	if !s.storable || w.hasSession() {
 		return
 	}
+	s.facts[0].wasOffline = true
 	w.host.Offline(juliet, pushhost.XML(s.xml))
 	w.settle()
 	s.xml = withDelay(s.xml, s.facts[0].at)
