@@ -51,6 +51,22 @@ func TestUnwrittenRegistrationsAreShown(t *testing.T) {
 	awaitPartitionErr(t, n, "^registrations were not written")
 }
 
+// A node that is cut off loses a partition, and its last write goes on failing.
+// That is no problem of the partition when the node owns it again.
+func TestEarlierWriteErrorIsNotShown(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	n := join(t, restrictedConn(t), "a", acceptAll, onePartition)
+	l := n.partitions[0]
+	l.enqueue(func() {
+		if l.owner.State() == nil {
+			l.writeFailed(context.DeadlineExceeded)
+		}
+	})
+	require.Eventually(t, func() bool { return owned(n) == 1 }, time.Minute, 10*time.Millisecond)
+	assert.NotContains(t, n.Status().Partitions[0].Err, "registrations")
+}
+
 // An owner writes no registrations for so long that a snapshot replaces their
 // events. The next owner must still write them.
 func TestNextOwnerWritesRegistrations(t *testing.T) {
