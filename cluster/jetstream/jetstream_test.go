@@ -311,6 +311,7 @@ func TestDifferential(t *testing.T) {
 		"recording of Prosody": recording(t), "random 1": randomEvents(1, 1500),
 	}
 	traces["random 2"] = randomEvents(2, 1500)
+	traces["a node comes back"] = comingBackTwice()
 	for name, events := range traces {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -327,33 +328,22 @@ func TestDifferential(t *testing.T) {
 			})
 			require.NoError(t, err)
 			for _, ev := range events {
+				if away, ok := ev.(whileAway); ok {
+					ev = away.Event
+				}
 				_, err := e.Handle(t.Context(), ev)
 				require.NoError(t, err)
 			}
 			conn := restrictedConn(t)
-			var nodes []*Node
-			for i := range 3 {
-				nodes = append(nodes,
-					join(t, conn, fmt.Sprint("n", i), acceptAll, func(c *Config) {
-						c.Push.Policy, c.Push.Observer, c.Wait, c.Lease = policy, three.observer(),
-							true, 10*time.Second
-					}))
-			}
-			r := rand.New(rand.NewPCG(7, 7))
-			// A session belongs to one node, but may be resumed at another one.
-			home := make(map[push.SessionID]int)
-			for _, ev := range events {
-				n := r.IntN(3)
-				if id := ev.Subject(); id.ID != "" {
-					if _, resumed := ev.(push.HibernationEnd); !resumed {
-						if at, ok := home[id]; ok {
-							n = at
-						}
-					}
-					home[id] = n
-				}
-				handle(t, nodes[n], ev)
-			}
+			nodes := playOnThree(t, events, func(i int) *Node {
+				return join(t, conn, fmt.Sprint("n", i), acceptAll, func(c *Config) {
+					c.Push.Policy = policy
+					c.Push.Observer = three.observer()
+					c.Wait = true
+					c.Lease = 10 * time.Second
+				})
+			})
+			assert.ElementsMatch(t, julietsSessions(t, e), julietsSessions(t, nodes[0]))
 			want, got := one.sorted(), three.sorted()
 			require.Equal(t, want, got)
 			kept := int64(0)
@@ -368,6 +358,95 @@ func TestDifferential(t *testing.T) {
 			_ = e.Close(ctx)
 		})
 	}
+}
+
+// playOnThree starts three nodes, and passes each event to a random one.
+func playOnThree(t *testing.T, events []push.Event, start func(int) *Node) []*Node {
+	nodes := []*Node{start(0), start(1), start(2)}
+	r := rand.New(rand.NewPCG(7, 7))
+	// A session belongs to one node, but may be resumed at another one.
+	home := map[push.SessionID]int{oldPhone: 0, sleepingTablet: 0}
+	for _, ev := range events {
+		id := ev.Subject()
+		if away, ok := ev.(whileAway); ok {
+			require.NoError(t, closeWithin(t, nodes[0], time.Minute))
+			areLost := func() bool { return len(julietsSessions(t, nodes[1])) == 0 }
+			require.Eventually(t, areLost, time.Minute, 50*time.Millisecond)
+			home[id] = 1
+			handle(t, nodes[1], away.Event)
+			nodes[0] = start(0)
+			for _, ev := range away.kept {
+				handle(t, nodes[0], ev)
+			}
+			continue
+		}
+		n := r.IntN(3)
+		_, resumed := ev.(push.HibernationEnd)
+		if at, ok := home[id]; ok && id.ID != "" && !resumed {
+			n = at
+		}
+		home[id] = n
+		handle(t, nodes[n], ev)
+	}
+	return nodes
+}
+
+// whileAway is an event that happens while the first node restarts. An Engine
+// keeps running.
+type whileAway struct {
+	push.Event
+	kept []push.Event // with which the node's server restores its sessions
+}
+
+// These sessions are on the first node.
+var (
+	oldPhone       = session("old phone")
+	sleepingTablet = session("tablet")
+)
+
+// comingBackTwice returns a story in which Juliet's phone logs in while the
+// node of its old session is away. Her tablet sleeps in a room on that node.
+// TestNodeComesBack in package parity also lets a node hang.
+func comingBackTwice() []push.Event {
+	dnd := push.SessionPresence{Session: sleepingTablet, DoNotDisturb: true}
+	list := []push.Event{
+		push.SessionOpen{Session: sleepingTablet, Client: "tablet"},
+		push.PushEnable{Session: sleepingTablet, Key: push.Key{Service: phone.Service, Node: "n2"}},
+		dnd,
+		push.HibernationStart{Session: sleepingTablet, InRoom: push.FactYes},
+	}
+	kept := []push.Event{
+		push.SessionRestored{Session: oldPhone, Client: "phone"},
+		push.SessionRestored{
+			Session: sleepingTablet, Client: "tablet",
+			Hibernated: true, Extended: true, InRoom: push.FactYes,
+		},
+		dnd,
+	}
+	for _, id := range []string{"1", "2"} {
+		list = append(list,
+			push.SessionOpen{Session: oldPhone, Client: "phone"},
+			push.PushEnable{Session: oldPhone, Key: phone},
+			whileAway{Event: push.SessionOpen{Session: session(id), Client: "phone"}, kept: kept},
+			push.HibernationStart{Session: oldPhone},
+			push.StanzaQueued{Session: oldPhone, Stanza: message(id).Stanza},
+			push.StanzaQueued{Session: sleepingTablet, Stanza: message(id).Stanza},
+			push.SessionClose{Session: oldPhone},
+			push.SessionClose{Session: session(id)})
+	}
+	return list
+}
+
+type accountInspector interface {
+	Inspect(ctx context.Context, account string) (push.AccountStatus, error)
+}
+
+func julietsSessions(t *testing.T, in accountInspector) []push.SessionStatus {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	st, err := in.Inspect(ctx, juliet)
+	assert.NoError(t, err)
+	return st.Sessions
 }
 
 func recording(t *testing.T) []push.Event {

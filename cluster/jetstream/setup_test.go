@@ -153,7 +153,7 @@ func TestJoinUnusableStreams(t *testing.T) {
 	}
 	t.Run("three copies of one server", func(t *testing.T) {
 		t.Parallel()
-		err := joinErr(t, 30*time.Second, newNATS(t), "a",
+		err := joinErr(t, 30*time.Second, restrictedConn(t), "a",
 			func(c *Config) { c.Replicas = 3 })
 		require.ErrorIs(t, err, ErrConfig)
 		assert.ErrorContains(t, err, "Config.Replicas is 3, but NATS is a single server")
@@ -347,6 +347,7 @@ func TestPermissions(t *testing.T) {
 	t.Run("log of an older version", func(t *testing.T) {
 		t.Parallel()
 		s := configured(t, "users = [", "users = [ { user: admin, password: s3cret },")
+		natstest.FailOnRefusal(t, s, "STREAM.UPDATE.PUSH_LOG")
 		admin := dial(t, s, nats.UserInfo("admin", "s3cret"))
 		require.NoError(t, join(t, admin, "a", acceptAll).Close(t.Context()))
 		asBefore(t, admin)
