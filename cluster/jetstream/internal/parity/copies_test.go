@@ -2,6 +2,7 @@ package parity_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -24,4 +25,48 @@ func TestOldCopyReadsNoAnswer(t *testing.T) {
 		s.host.Message(juliet, "3", chat(romeo, juliet, `<body>Come</body>`))
 		require.Equal(s, 2, s.next().Unread)
 	})
+}
+
+// Juliet's question waits on a node that hangs, and Romeo's answer overtakes
+// it. The answer stays unread.
+func TestWaitingQuestionReadsNoAnswer(t *testing.T) {
+	t.Parallel()
+	for name, veto := range map[string]push.Vetoer{"plain": nil, "veto": stanzaVeto(blockSpammer)} {
+		t.Run(name, func(t *testing.T) {
+			both(t, func(w *world) { overtakeQuestion(w, veto) })
+		})
+	}
+}
+
+func overtakeQuestion(w *world, veto push.Vetoer) {
+	cfg := push.Config{Veto: veto, Policy: push.Policy{MinInterval: -1}}
+	w.start(cfg)
+	n := newThirdNode(w, cfg)
+	w.enable(juliet)
+	question := func(id string) push.Event {
+		ev := archived(juliet+"/desk", romeo, id, "<body>Where?</body>")
+		ev.Account = juliet
+		return ev
+	}
+	w.raise(message(juliet, "1"))
+	w.awaitSent(1)
+	n.raise(question("2"))
+	accepted := make(chan error, 1)
+	n.hang(func() {
+		go func() {
+			_, err := n.Handle(w.limited(), question("3"))
+			accepted <- err
+		}()
+		w.until("the Engine has the question", func() bool {
+			return w.isCluster() || len(accepted) == 1
+		})
+		w.raise(message(juliet, "4"))
+		require.Equal(w, 1, w.awaitSent(2)[1].Unread, "a timely question reads the chat")
+		if w.isCluster() {
+			w.pass(10 * time.Second)
+		}
+	})
+	require.NoError(w, <-accepted)
+	w.raise(message(juliet, "5"))
+	require.Equal(w, 2, w.awaitSent(3)[2].Unread)
 }

@@ -30,8 +30,8 @@ type Vetoes struct {
 	// Asked contains the registrations whose answers are complete, by hashKey.
 	Asked []uint64
 	List  []Veto
-	// Requested is set instead for a removal, which needs no answers. It is
-	// when the host has first raised the event; see removal.go.
+	// Requested is when the host has first raised the event. It is set only for
+	// a removal and for the user's own message; see late.go.
 	Requested time.Time
 }
 

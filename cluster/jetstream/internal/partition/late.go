@@ -5,16 +5,27 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 )
 
 // This file keeps an old removal from deleting a newer registration. If a node
 // is cut off, its removals reach the log late. The app may have enabled push on
 // another node meanwhile. The exception is a late request to disable Push 2.0,
 // which removes the newer registration too; see Removes.
+//
+// It also keeps the user's late message from reading the answer to it.
 
-// lateAfter is the age at which a removal is late. It allows for clocks that
+// lateAfter is the age at which an event is late. It allows for clocks that
 // differ a little.
 const lateAfter = 5 * time.Second
+
+// isLate reports whether the event is known to have waited for lateAfter.
+func (d *Decided) isLate() bool {
+	if d.vetoes == nil || d.vetoes.Requested.IsZero() {
+		return false
+	}
+	return d.At.Sub(d.vetoes.Requested) >= lateAfter
+}
 
 // Removes returns why ev removes registrations, and a function that selects
 // them. The function is nil for other events. It is also nil if a client
@@ -37,11 +48,11 @@ func Removes(ev push.Event) (push.Reason, func(push.Key) bool) {
 // spareNewer reports whether d is a late removal that selects a newer
 // registration. If so, spareNewer removes only the older ones.
 func (s *State) spareNewer(a *account, d *Decided, out *Out) bool {
-	if d.vetoes == nil || d.vetoes.Requested.IsZero() {
+	if !d.isLate() {
 		return false
 	}
 	reason, selects := Removes(d.Event)
-	if selects == nil || s.now.Sub(d.vetoes.Requested) < lateAfter {
+	if selects == nil {
 		return false
 	}
 	isSpared := func(r push.Registration) bool {
@@ -59,4 +70,20 @@ func (s *State) spareNewer(a *account, d *Decided, out *Out) bool {
 	s.addEffects(a, &d.Decision.Effects, out)
 	s.settle(a)
 	return true
+}
+
+// IsOwnMessage reports whether ev is an ArchiveAdded for a message that the
+// user has sent.
+func IsOwnMessage(ev push.Event) bool {
+	added, ok := ev.(push.ArchiveAdded)
+	return ok && addr.Same(addr.Bare(added.Stanza.From), added.Account)
+}
+
+// spareAnswers keeps a late message of the user from reading its chat, because
+// an answer may have overtaken it. A marker still reads up to its target.
+func (d *Decided) spareAnswers() {
+	if ev, ok := d.Event.(push.ArchiveAdded); ok && d.isLate() {
+		ev.Stanza.Automatic = true
+		d.Event = ev
+	}
 }
