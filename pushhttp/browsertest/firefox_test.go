@@ -137,6 +137,10 @@ func TestCallsInExamplePage(t *testing.T) {
 	tell(t, laptop, "romeo@localhost/web", endCall("reject", "refused"))
 	f.awaitBanners()
 
+	// The page asks for carbon copies, so it must show their texts.
+	tell(t, romeo, laptop.JID, "<body>For the laptop</body>")
+	f.awaitText("romeo@localhost\nFor the laptop")
+
 	// The slow call arrives after its end.
 	script[any](f, inPage, clearMessages)
 	service.release(t, slow)

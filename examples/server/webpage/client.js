@@ -99,27 +99,38 @@ class Client {
       this.send(el('iq', { xmlns: 'jabber:client', type: 'error', id: e.getAttribute('id'), to: e.getAttribute('from') ?? this.domain },
         el('error', { xmlns: 'jabber:client', type: 'cancel' }, el('service-unavailable', { xmlns: 'urn:ietf:params:xml:ns:xmpp-stanzas' }))));
     } else if (e.localName === 'message') {
-      const body = [...e.children].find(c => c.localName === 'body');
-      if (body) this.onMessage(bare(e.getAttribute('from')), body.textContent);
-      this.findCallEnds(e);
+      // The server counts a carbon copy as delivered, so the page must show it.
+      const message = this.original(e, 'received') ?? e;
+      const body = [...message.children].find(c => c.localName === 'body');
+      if (body) this.onMessage(bare(message.getAttribute('from')), body.textContent);
+      this.findCallEnds(this.original(e, 'sent') ?? message);
     }
   }
 
   /**
-   * findCallEnds reports the ends of calls in a message or its carbon copy.
-   * Only the user's account may send such a copy (XEP-0280 §11).
+   * original returns the message inside a carbon copy, or null for any other
+   * message. Only the user's account may send such a copy (XEP-0280 §11).
+   * @param {Element} message
+   * @param {'received' | 'sent'} direction
+   * @returns {Element | null}
+   */
+  original(message, direction) {
+    if (message.getAttribute('from') !== this.account) return null;
+    const copy = [...message.children].find(
+      c => c.namespaceURI === nsCarbons && c.localName === direction);
+    return copy?.querySelector('forwarded > message') ?? null;
+  }
+
+  /**
+   * findCallEnds reports the ends of calls in a message.
    * @param {Element} message
    */
   findCallEnds(message) {
-    const from = message.getAttribute('from');
-    const sender = bare(from);
+    const sender = bare(message.getAttribute('from'));
     const byUser = sender === this.account;
     const ends = byUser ? endsOfUser : endsOfCaller;
     for (const child of message.children) {
-      if (child.namespaceURI === nsCarbons && from === this.account) {
-        const original = child.querySelector('forwarded > message');
-        if (original) this.findCallEnds(original);
-      } else if (nsCalls.includes(child.namespaceURI) && ends.includes(child.localName)) {
+      if (nsCalls.includes(child.namespaceURI) && ends.includes(child.localName)) {
         this.onCallEnd({ id: child.getAttribute('id'), action: child.localName, sender, byUser });
       }
     }
