@@ -158,13 +158,21 @@ const (
 // needs several calls, because Firefox has three places for banners that stay.
 func missCalls(f *firefox, service *autopush, romeo *peer.Client) {
 	// The push service delivers these calls together with their ends.
-	for _, id := range []string{"c1", "c2", "c3"} {
+	for _, id := range []string{"c1", "c2", "c3", "overtaken"} {
 		held := service.hold()
 		tellJuliet(f.t, romeo, propose(id))
 		call := receive(f.t, held, "the call")
 		tellJuliet(f.t, romeo, endCall("retract", id))
-		service.release(f.t, call, receive(f.t, held, "the end of the call"))
+		end := receive(f.t, held, "the end of the call")
+		if id == "overtaken" {
+			service.release(f.t, end, call)
+		} else {
+			service.release(f.t, call, end)
+		}
 		f.awaitBanners(missedCall)
+		// A later text gives Firefox the time to handle both.
+		tellJuliet(f.t, romeo, "<body>Call me</body>")
+		f.awaitBanners(missedCall, "romeo@localhost: Call me")
 		f.closeBanners()
 	}
 	tellJuliet(f.t, romeo, propose("c4"))

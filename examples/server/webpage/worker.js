@@ -16,10 +16,14 @@ self.addEventListener('push', event => {
     // Firefox's own banners have three places for requireInteraction. Closing a
     // banner frees its place, but replacing it does not (nsXULAlerts.cpp).
     if (rings || m.call) {
-      for (const old of await self.registration.getNotifications({ tag })) old.close();
+      for (const old of await self.registration.getNotifications({ tag })) {
+        // If the end has overtaken its call, show the end again.
+        if (rings && old.data?.type === 'call-end') m = old.data;
+        old.close();
+      }
     }
     await self.registration.showNotification(m.title,
-      { body: m.body, data: m, tag, renotify: !!tag, requireInteraction: rings });
+      { body: m.body, data: m, tag, renotify: !!tag, requireInteraction: m.type === 'call' });
     if (rings) calls.postMessage(m.call);
   }));
 });
