@@ -6,17 +6,17 @@ import (
 	"github.com/stretchr/testify/require"
 	"mellium.im/xmlstream"
 
-	"github.com/xmpp-push/push/internal/test/cost"
+	"github.com/xmpp-push/push/internal/test/shapes"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 func TestCostIsLinear(t *testing.T) {
 	testenv.Long(t)
 	testenv.Slow(t)
-	cost.Reader(readAsModule).CheckLinear(t)
+	shapes.Reader(readAsModule).CheckLinear(t)
 }
 
-func BenchmarkShapes(b *testing.B) { cost.Reader(readAsModule).Benchmark(b) }
+func BenchmarkShapes(b *testing.B) { shapes.Reader(readAsModule).Benchmark(b) }
 
 // readAsModule goes through an element in each way that the module's hooks do.
 func readAsModule(tb testing.TB, account string, stanza []byte) func() {

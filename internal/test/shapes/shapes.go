@@ -1,6 +1,6 @@
-// Package cost has the stanzas with which a sender could make a reader work too
+// Package shapes has stanzas with which a sender could make a reader work too
 // hard. Its tests check that no stanza costs more than its size.
-package cost
+package shapes
 
 import (
 	"runtime"
