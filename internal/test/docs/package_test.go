@@ -41,7 +41,8 @@ func Example_packageComment() {
 }
 
 func TestPackageComment(t *testing.T) {
-	tested := findAll(t, "package_test.go", `(?s)func Example_packageComment\(\) \{\n(.*?)\n\}`)
+	tested := findAll(t, here+"package_test.go",
+		`(?s)func Example_packageComment\(\) \{\n(.*?)\n\}`)
 	shown := findAll(t, "../doc.go", `(?s)//\t.*?// Output:[^\n]*`)
 	assert.Equal(t, tested[0][1], regexp.MustCompile(`(?m)^//`).ReplaceAllString(shown[0][0], ""))
 }

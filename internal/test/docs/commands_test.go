@@ -14,7 +14,7 @@ import (
 // command is a command that a page tells its reader to run.
 type command struct {
 	page string
-	dir  string // folder in which to run it, relative to this package
+	dir  string // folder in which to run it, relative to docs
 	args []string
 }
 

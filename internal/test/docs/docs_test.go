@@ -4,6 +4,7 @@ package docs
 import (
 	"context"
 	"io/fs"
+	"log"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,7 +16,18 @@ import (
 	"github.com/xmpp-push/push"
 )
 
-// readmes lists the pages outside this folder whose commands are checked.
+// here is the folder of these tests, relative to that of the pages.
+const here = "../internal/test/docs/"
+
+// TestMain runs the tests in the folder of the pages.
+func TestMain(m *testing.M) {
+	if err := os.Chdir("../../../docs"); err != nil {
+		log.Fatal(err)
+	}
+	m.Run()
+}
+
+// readmes lists the pages outside that folder whose commands are checked.
 var readmes = []string{
 	"../README.md", "../cluster/jetstream/README.md", "../examples/server/README.md",
 	"../examples/vectors/README.md", "../store/sql/cmd/pushstore/README.md",
@@ -70,9 +82,9 @@ func TestRunbook(t *testing.T) {
 	}
 }
 
-// TestPages checks the links between pages and files, and that each test and
+// TestLinks checks the links between pages and files, and that each test and
 // file that a page names exists.
-func TestPages(t *testing.T) {
+func TestLinks(t *testing.T) {
 	tests, files := make(map[string]bool), make(map[string]bool)
 	var pages []string
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
@@ -190,13 +202,13 @@ func TestCodeOnPages(t *testing.T) {
 		}
 		return strings.ReplaceAll(string(text), "\t", "")
 	}
-	server := read("events_server_test.go")
+	server := read(here + "events_server_test.go")
 	for code := range strings.SplitSeq(server[strings.Index(server, "type server"):], "\n\n") {
 		if !strings.Contains(read("events.md"), code) {
 			t.Errorf("events.md lacks a part of its server:\n%s", code)
 		}
 	}
-	tested := server + read("events_test.go") + read("../pushhost/example_test.go")
+	tested := server + read(here+"events_test.go") + read("../pushhost/example_test.go")
 	for _, page := range []string{"../README.md", "events.md"} {
 		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read(page), -1)
 		if len(blocks) == 0 {
