@@ -24,7 +24,7 @@ cover:
 # The cost of a message. docs/figures.md has the other benchmarks.
 bench:
 	go test -run '^$$' -bench Delivery -cpu 1 ./pushhost
-	go test -run '^$$' -bench 'Who$$|ParseStanza' -cpu 1 ./internal/test
+	go test -run '^$$' -bench 'Who$$|ParseStanza' -cpu 1 ./internal/test/api
 
 # All checks before a merge. They install servers, so they need root on Debian.
 check:

@@ -1,0 +1,287 @@
+package api
+
+import (
+	"go/ast"
+	"go/token"
+	"go/types"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// This file tests that each part of an account's state is changed in one place.
+
+// ownedField matches the fields that only the methods of their type may change.
+// A star stands for an assignment to the whole struct.
+var ownedField = regexp.MustCompile(
+	`^(pacer\..*|batch\..*|session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim))$`)
+
+// fieldOfPart maps each struct within a pacer or a batch to the field that
+// contains it. Code can change that field through a pointer to the struct.
+var fieldOfPart = map[string]string{
+	"ringEvidence":  "pacer.ring",
+	"text":          "batch.text",
+	"carriedStanza": "batch.carried",
+	"pendingStanza": "batch.stanzas",
+}
+
+// TestStateHasOneOwner checks that only their own methods and the snapshot's
+// codec change the owned fields, and that the shell changes no field of an
+// account. It does not see changes through calls such as clear and copy.
+func TestStateHasOneOwner(t *testing.T) {
+	// Each exception excuses a single assignment, for which a method would only
+	// be a setter.
+	exceptions := []string{
+		// The registration has been read, which changes no notification.
+		"Account.put changes pacer.keyOnly",
+		// Only the account knows which delays were due to its closed sessions.
+		"Account.closeRestoredSessions changes pacer.notBefore",
+		// A device without a connection fetches nothing.
+		"session.markDisconnected changes pacer.fetchedAt",
+		// The time is known only when all stanzas of an event have been added.
+		"pacer.scheduled changes batch.since",
+		// The stanzas stay, and only leave the unread count.
+		"pacer.unreadReset changes batch.unreadWithoutID",
+		// Only the list knows that no other batch is without a session.
+		"detach changes batch.session",
+		// The parts of all batches are numbered together, after a reset.
+		"pacer.numberParts changes batch.carried",
+		"pacer.numberParts changes batch.carried",
+		// The wake-up has been handed to the pacer.
+		"Account.wakeBeforeExpiry changes session.wakeAt",
+	}
+	var found []string
+	for name, f := range checkRoot(t).functions() {
+		if strings.HasPrefix(f.file, "account_snapshot") {
+			continue
+		}
+		for _, field := range f.changes {
+			isStray := ownedField.MatchString(field) && typeOf(field) != typeOf(name)
+			if field == "batch.*" && typeOf(name) == "pacer" { // it creates its batches
+				isStray = false
+			}
+			if isStray || shellFile.MatchString(f.file) {
+				found = append(found, name+" changes "+field)
+			}
+		}
+	}
+	assert.ElementsMatch(t, exceptions, found)
+}
+
+// TestTransitionsAreListed checks that the comment of a type names each method
+// through which other code changes the owned fields.
+func TestTransitionsAreListed(t *testing.T) {
+	root := checkRoot(t)
+	all := root.functions()
+	transitions := make(map[string]bool)
+	for caller, f := range all {
+		for _, callee := range f.uses {
+			if typeOf(callee) != typeOf(caller) && changesOwnField(all, callee, nil) {
+				transitions[callee] = true
+			}
+		}
+	}
+	assert.Contains(t, transitions, "pacer.publishAccepted")
+	for _, name := range slices.Sorted(maps.Keys(transitions)) {
+		typ, method, _ := strings.Cut(name, ".")
+		isListed := regexp.MustCompile(`\b` + method + `\b`).MatchString(root.commentOf(typ))
+		assert.True(t, isListed, "the comment of %s lacks %s", typ, method)
+	}
+}
+
+// TestMethodsStayWithTheirType checks that a type and its methods are in files
+// with one first word.
+func TestMethodsStayWithTheirType(t *testing.T) {
+	firstWord := regexp.MustCompile(`^[a-z0-9]+`).FindString
+	root := checkRoot(t)
+	for name, f := range root.functions() {
+		switch typ := typeOf(name); {
+		case typ == "":
+		case typ == "Account", typ == "registration": // each family has a part of them
+		case name == "Engine.Handle": // a reader begins with it in push.go
+		case f.file == "v0_deprecated.go":
+		default:
+			home := root.fileOf(root.pkg.Scope().Lookup(typ).Pos())
+			assert.Equal(t, firstWord(home), firstWord(f.file), "%s is in %s", name, f.file)
+		}
+	}
+}
+
+// A function describes a function of package push. Methods and fields have
+// names of the form "type.name".
+type function struct {
+	file    string
+	changes []string // a field of an account for each assignment
+	uses    []string // methods
+}
+
+// typeOf returns the type of a method or field, or "" for a plain function.
+func typeOf(name string) string {
+	if typ, _, ok := strings.Cut(name, "."); ok {
+		return typ
+	}
+	return ""
+}
+
+// changesOwnField reports whether a method changes an owned field of its type,
+// by itself or through the type's other methods.
+func changesOwnField(all map[string]function, method string, callers []string) bool {
+	if slices.Contains(callers, method) {
+		return false
+	}
+	for _, field := range all[method].changes {
+		if typeOf(field) == typeOf(method) && ownedField.MatchString(field) {
+			return true
+		}
+	}
+	callers = append(callers, method)
+	return slices.ContainsFunc(all[method].uses, func(callee string) bool {
+		return typeOf(callee) == typeOf(method) && changesOwnField(all, callee, callers)
+	})
+}
+
+// functions returns the functions of p by name.
+func (p *checkedPackage) functions() map[string]function {
+	fields := make(map[types.Object]string)
+	p.addFields(fields, p.pkg.Scope().Lookup("Account").Type())
+	p.addFields(fields, p.pkg.Scope().Lookup("Service").Type())
+	all := make(map[string]function)
+	for _, file := range p.files {
+		for _, d := range file.Decls {
+			decl, ok := d.(*ast.FuncDecl)
+			if !ok {
+				continue
+			}
+			name := decl.Name.Name
+			if decl.Recv != nil {
+				name = p.nameOf(p.info.TypeOf(decl.Recv.List[0].Type)) + "." + name
+			}
+			f := all[name] // there are several functions init
+			f.file = p.fileOf(decl.Pos())
+			for n := range ast.Preorder(decl) {
+				f.uses = append(f.uses, p.usedMethod(n)...)
+				for _, target := range p.targets(n) {
+					f.changes = append(f.changes, p.changedFields(fields, target)...)
+				}
+			}
+			all[name] = f
+		}
+	}
+	return all
+}
+
+// addFields adds the names of the fields of t, and of the unexported types that
+// t contains.
+func (p *checkedPackage) addFields(fields map[types.Object]string, t types.Type) {
+	s, ok := t.Underlying().(*types.Struct)
+	if !ok {
+		return
+	}
+	for f := range s.Fields() {
+		if fields[f] != "" {
+			return
+		}
+		fields[f] = p.nameOf(t) + "." + f.Name()
+		if name := p.nameOf(f.Type()); name != "" && !token.IsExported(name) {
+			p.addFields(fields, p.pkg.Scope().Lookup(name).Type())
+		}
+	}
+}
+
+// nameOf returns the name of the type of p that t is, points to or lists.
+func (p *checkedPackage) nameOf(t types.Type) string {
+	if container, ok := t.(interface{ Elem() types.Type }); ok {
+		return p.nameOf(container.Elem())
+	}
+	if named, ok := t.(*types.Named); ok && named.Obj().Pkg() == p.pkg {
+		return named.Obj().Name()
+	}
+	return ""
+}
+
+// usedMethod returns the method of p that n names, if there is one.
+func (p *checkedPackage) usedMethod(n ast.Node) []string {
+	id, _ := n.(*ast.Ident)
+	f, ok := p.info.Uses[id].(*types.Func)
+	if !ok || f.Pkg() != p.pkg || f.Signature().Recv() == nil {
+		return nil
+	}
+	return []string{p.nameOf(f.Signature().Recv().Type()) + "." + f.Name()}
+}
+
+// targets returns the expressions that n assigns to. Taking an address counts
+// too, unless it is that of a struct, whose fields are checked by themselves.
+func (p *checkedPackage) targets(n ast.Node) []ast.Expr {
+	switch n := n.(type) {
+	case *ast.AssignStmt:
+		return n.Lhs
+	case *ast.IncDecStmt:
+		return []ast.Expr{n.X}
+	case *ast.KeyValueExpr:
+		return []ast.Expr{n.Key}
+	case *ast.UnaryExpr:
+		if n.Op == token.AND && !p.isStruct(n.X) {
+			return []ast.Expr{n.X}
+		}
+	}
+	return nil
+}
+
+func (p *checkedPackage) isStruct(e ast.Expr) bool {
+	_, ok := p.info.TypeOf(e).Underlying().(*types.Struct)
+	return ok
+}
+
+// changedFields returns the fields that an assignment to e changes.
+func (p *checkedPackage) changedFields(fields map[types.Object]string, e ast.Expr) (all []string) {
+	if id, ok := e.(*ast.Ident); ok { // a variable, or a field in a literal
+		if name := fields[p.info.Uses[id]]; ownedField.MatchString(name) {
+			return []string{typeOf(name) + ".*"}
+		}
+		return nil
+	}
+	whole := p.nameOf(p.info.TypeOf(e)) + ".*"
+	if p.isStruct(e) && (ownedField.MatchString(whole) || whole == "Account.*") {
+		return []string{whole}
+	}
+	for {
+		switch x := ast.Unparen(e).(type) {
+		case *ast.IndexExpr:
+			e = x.X
+		case *ast.StarExpr:
+			e = x.X
+		case *ast.SelectorExpr:
+			if t, ok := p.info.TypeOf(x.X).(*types.Pointer); ok && fieldOfPart[p.nameOf(t)] != "" {
+				return []string{fieldOfPart[p.nameOf(t)]}
+			}
+			name := fields[p.info.Uses[x.Sel]]
+			if name != "" {
+				all = append(all, name)
+			}
+			// A registration is no part of the session that points to it.
+			if ownedField.MatchString(name) || typeOf(name) == "registration" {
+				return all
+			}
+			e = x.X
+		default:
+			return all
+		}
+	}
+}
+
+// commentOf returns the comment of a type.
+func (p *checkedPackage) commentOf(typ string) string {
+	pos := p.pkg.Scope().Lookup(typ).Pos()
+	for _, file := range p.files {
+		for _, d := range file.Decls {
+			if d, ok := d.(*ast.GenDecl); ok && d.Pos() <= pos && pos < d.End() {
+				return d.Doc.Text()
+			}
+		}
+	}
+	return ""
+}

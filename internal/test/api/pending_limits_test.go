@@ -1,0 +1,515 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// This file tests the limits of a push service: how it pauses during an outage,
+// and that one account cannot spoil it for the others.
+
+//lint:file-ignore SA1019 Older hosts still call Service.Done.
+
+const hostileAccount = "mallory@example.com"
+
+// TestServiceEnd checks which replies count against a push service.
+func TestServiceEnd(t *testing.T) {
+	now := time.Unix(1000, 0)
+	tests := []struct {
+		reply  Reply
+		counts bool // against the service
+		clears bool // earlier failures
+	}{
+		{Reply{}, false, true},
+		{Reply{Type: "wait", Condition: "resource-constraint"}, false, true},
+		{Reply{Missing: true, Failure: ErrNoWayBack}, false, true},
+		{Reply{Missing: true, Failure: ErrUnsendable}, false, false},
+		{Reply{Vetoed: "no"}, false, false},
+		{Reply{NotBefore: now}, false, false},
+		{Reply{Missing: true}, true, false},
+		{Reply{Missing: true, Failure: ErrNotReached}, true, false},
+		{Reply{Type: "cancel", Condition: "remote-server-not-found"}, true, false},
+	}
+	for _, tt := range tests {
+		s := NewService(&Policy{BreakAfter: 2})
+		publish := func(account string, reply Reply) {
+			s.AdmitCall()
+			s.End(account, reply, now)
+		}
+		for range 10 {
+			publish("first", Reply{Missing: true})
+		}
+		assert.False(t, s.Broken(), "after the failures of one account")
+		publish("second", tt.reply)
+		assert.Equal(t, tt.counts, s.Broken(), "after %+v", tt.reply)
+		publish("third", Reply{Missing: true})
+		assert.Equal(t, !tt.clears, s.Broken(), "after %+v and a missing reply", tt.reply)
+		assert.Zero(t, s.InFlight())
+	}
+}
+
+// hostileFailures contains the ways in which a Publisher can fail for one
+// account. The channel is closed at the end of the test.
+var hostileFailures = map[string]func(context.Context, <-chan struct{}) error{
+	"error":       func(context.Context, <-chan struct{}) error { return errors.New("failed") },
+	"not reached": func(context.Context, <-chan struct{}) error { return ErrNotReached },
+	"panic":       func(context.Context, <-chan struct{}) error { panic("failed") },
+	"error of a server on the way": func(context.Context, <-chan struct{}) error {
+		return &ReplyError{Type: "wait", Condition: "remote-server-timeout"}
+	},
+	"no answer": func(ctx context.Context, _ <-chan struct{}) error {
+		<-ctx.Done()
+		return ctx.Err()
+	},
+	"never returns": func(_ context.Context, end <-chan struct{}) error {
+		<-end
+		return errors.New("failed")
+	},
+}
+
+// testIsolation calls attack twelve times. Each call takes a minute. The
+// publishes of hostileAccount fail in each possible way. Juliet's must be sent
+// at once.
+func testIsolation(t *testing.T, policy Policy, attack func(t *testing.T, e *Engine, minute int)) {
+	for name, fail := range hostileFailures {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				end := make(chan struct{})
+				var accepted atomic.Int64
+				publish := func(ctx context.Context, n *Notification) error {
+					if n.Account == hostileAccount {
+						return fail(ctx, end)
+					}
+					accepted.Add(1)
+					return nil
+				}
+				e := newEngine(t, Config{
+					Publisher: PublisherFunc(publish),
+					Policy:    policy,
+					Logger:    slog.New(slog.DiscardHandler),
+				})
+				defer e.Close(t.Context())
+				defer close(end)
+				handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+				for minute := range 12 {
+					attack(t, e, minute)
+					assert.False(t, e.Services()[0].Broken, "minute %d", minute)
+					before := accepted.Load()
+					handle(t, e, Offline{Account: juliet, Stanza: message(fmt.Sprint(minute))})
+					pass(time.Second)
+					if !assert.Equal(t, before+1, accepted.Load(), "minute %d", minute) {
+						return
+					}
+				}
+			})
+		})
+	}
+}
+
+// enableHostile lets hostileAccount enable push for a node at Juliet's service.
+func enableHostile(t *testing.T, e *Engine, node string) {
+	key := Key{Service: phone.Service, Node: node}
+	handle(t, e, PushEnable{Session: SessionID{Account: hostileAccount}, Key: key})
+}
+
+func TestAccountCannotBreakService(t *testing.T) {
+	testIsolation(t, Policy{}, func(t *testing.T, e *Engine, minute int) {
+		for i := range 5 {
+			enableHostile(t, e, fmt.Sprint("n", i))
+		}
+		handle(t, e, Offline{Account: hostileAccount, Stanza: message(fmt.Sprint(minute))})
+		pass(time.Minute)
+	})
+}
+
+// TestAccountCannotUseUpSlots lets an account replace its registrations while
+// their publishes are in flight.
+func TestAccountCannotUseUpSlots(t *testing.T) {
+	testenv.Slow(t)
+	if testing.Short() {
+		t.Skip("takes more than a second")
+	}
+	for _, slots := range []int{4, 64} {
+		for _, class := range []Class{ClassImportant, ClassUrgent} {
+			attack := func(t *testing.T, e *Engine, minute int) {
+				pass(time.Minute)
+				for i := range 70 {
+					st := message(fmt.Sprint(minute, "-", i))
+					st.Class = class
+					enableHostile(t, e, st.ID)
+					handle(t, e, Offline{Account: hostileAccount, Stanza: st})
+					pass(time.Millisecond)
+				}
+			}
+			t.Run(fmt.Sprint(slots, " ", class), func(t *testing.T) {
+				if testing.Short() && slots > 4 {
+					t.Skip("takes a second")
+				}
+				testIsolation(t, Policy{ServiceInFlight: slots}, attack)
+			})
+		}
+	}
+}
+
+// TestAccountCannotDelayRecovery lets a push service work again after an
+// outage, while the publishes of hostileAccount go on failing.
+func TestAccountCannotDelayRecovery(t *testing.T) {
+	for name, fail := range hostileFailures {
+		for _, class := range []Class{ClassImportant, ClassUrgent} {
+			t.Run(fmt.Sprint(name, " ", class), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { testRecovery(t, fail, class) })
+			})
+		}
+	}
+}
+
+func testRecovery(t *testing.T, fail func(context.Context, <-chan struct{}) error, class Class) {
+	end := make(chan struct{})
+	var isDown atomic.Bool
+	var accepted atomic.Int64
+	publish := func(ctx context.Context, n *Notification) error {
+		switch {
+		case isDown.Load():
+			return ErrNotReached
+		case n.Account == hostileAccount:
+			return fail(ctx, end)
+		}
+		accepted.Add(1)
+		return nil
+	}
+	e := newEngine(t, Config{
+		Publisher: PublisherFunc(publish),
+		Policy:    Policy{Expire: time.Minute},
+		Logger:    slog.New(slog.DiscardHandler),
+	})
+	defer e.Close(t.Context())
+	defer close(end)
+	notify := func(account, id string) {
+		raise(t, e, message(id), account)
+	}
+	attack := func(id string) {
+		for i := range 5 {
+			st := message(fmt.Sprint(id, "-", i))
+			st.Class = class
+			enableHostile(t, e, st.ID)
+			handle(t, e, Offline{Account: hostileAccount, Stanza: st})
+		}
+		pass(7 * time.Second)
+	}
+
+	isDown.Store(true)
+	for i := range 5 {
+		notify(fmt.Sprint("user", i, "@example.com"), "lost")
+	}
+	pass(3 * time.Minute)
+	isDown.Store(false)
+	for i := range 10 {
+		attack(fmt.Sprint("broken", i))
+	}
+	assert.True(t, e.Services()[0].Broken)
+
+	// The first publish ends the outage. The others need room in the window.
+	for i, account := range []string{juliet, juliet, "romeo@example.com", juliet} {
+		notify(account, fmt.Sprint(i))
+		pass(time.Second)
+		if !assert.EqualValues(t, i+1, accepted.Load()) {
+			return
+		}
+		attack(fmt.Sprint("recovering", i))
+	}
+}
+
+// TestEndOfPause lets Juliet's publish wait for a broken service, behind those
+// of hostileAccount.
+func TestEndOfPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var accepted atomic.Int64
+		publish := func(ctx context.Context, n *Notification) error {
+			switch n.Account {
+			case juliet:
+				accepted.Add(1)
+				return nil
+			case hostileAccount:
+				<-ctx.Done()
+			}
+			return ErrNotReached
+		}
+		policy := Policy{BreakAfter: 2, ProbeEvery: 10 * time.Second, RetryMin: time.Minute}
+		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Policy: policy})
+		defer e.Close(t.Context())
+		for i := range 4 {
+			enableHostile(t, e, fmt.Sprint("n", i))
+		}
+		for _, account := range []string{"a@example.com", "b@example.com", hostileAccount, juliet} {
+			raise(t, e, message("m1"), account)
+			synctest.Wait()
+		}
+		pass(9 * time.Second)
+		assert.Zero(t, accepted.Load())
+		pass(time.Second)
+		assert.EqualValues(t, 1, accepted.Load())
+	})
+}
+
+// TestAccountCompletesOldCount lets hostileAccount be the one that makes a
+// service count as broken, long after the other failures.
+func TestAccountCompletesOldCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: func(_ context.Context, n *Notification) error {
+			if n.Account == juliet {
+				return nil
+			}
+			return ErrNotReached
+		}}
+		policy := Policy{BreakAfter: 2, Expire: time.Minute}
+		e := newEngine(t, Config{Publisher: &svc, Policy: policy})
+		defer e.Close(t.Context())
+		notify := func(account string) {
+			raise(t, e, message("m1"), account)
+			synctest.Wait()
+		}
+		notify("romeo@example.com")
+		pass(5 * time.Minute)
+		notify(hostileAccount)
+		assert.True(t, e.Services()[0].Broken)
+		notify(juliet)
+		assert.False(t, e.Services()[0].Broken, "Juliet's publish was sent at once")
+	})
+}
+
+// TestBreakAfterOne sets Policy.BreakAfter to 1. The failures of a single
+// account must then be enough to pause a push service.
+func TestBreakAfterOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: unreachable}
+		e := newEngine(t, Config{Publisher: &svc, Policy: Policy{
+			BreakAfter: 1, ProbeEvery: 10 * time.Second, RetryMin: time.Second, RetryMax: time.Second,
+		}})
+		defer e.Close(t.Context())
+		raise(t, e, message("m1"), juliet)
+		pass(time.Minute)
+		assert.Len(t, svc.Published(), 3, "after 0, 10 and 30 seconds")
+	})
+}
+
+// TestSlotsDuringRecovery checks that Policy.ServiceInFlight applies even while
+// the publishes of an account count as one.
+func TestSlotsDuringRecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var started atomic.Int64
+		publish := func(ctx context.Context, n *Notification) error {
+			if n.Account == juliet {
+				return nil
+			}
+			started.Add(1)
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		policy := Policy{ServiceInFlight: 4, BreakAfter: 1, Expire: 20 * time.Second}
+		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Policy: policy})
+		defer e.Close(t.Context())
+		notify := func(account string, devices int) {
+			for i := range devices {
+				key := Key{Service: phone.Service, Node: fmt.Sprint("n", i)}
+				handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: key})
+			}
+			handle(t, e, Offline{Account: account, Stanza: message("m1")})
+			synctest.Wait()
+		}
+		notify(hostileAccount, 1)
+		pass(time.Minute)
+		notify(juliet, 2) // the window is now 3
+		started.Store(0)
+		for i := range 3 {
+			notify(fmt.Sprint("user", i, "@example.com"), 2)
+		}
+		assert.EqualValues(t, 4, started.Load())
+	})
+}
+
+// TestReservedSlots lets accounts with two devices each get a second message.
+// The service works, and holds its replies back.
+func TestReservedSlots(t *testing.T) {
+	for slots, want := range map[int]int64{2: 1, 8: 6} {
+		synctest.Test(t, func(t *testing.T) {
+			var holds atomic.Bool
+			var held atomic.Int64
+			publish := func(context.Context, *Notification) error {
+				if holds.Load() {
+					held.Add(1)
+					time.Sleep(20 * time.Second)
+				}
+				return nil
+			}
+			policy := Policy{ServiceInFlight: slots}
+			e := newEngine(t, Config{Publisher: PublisherFunc(publish), Policy: policy})
+			defer e.Close(t.Context())
+			notify := func(id string) {
+				for i := range 5 {
+					session := SessionID{Account: fmt.Sprint("user", i, "@example.com")}
+					handle(t, e,
+						PushEnable{Session: session, Key: phone},
+						PushEnable{Session: session, Key: Key{Service: phone.Service, Node: "2"}},
+						Offline{Account: session.Account, Stanza: message(id)})
+				}
+				pass(10 * time.Second)
+			}
+			notify("m1")
+			holds.Store(true)
+			notify("m2")
+			assert.Equal(t, want, held.Load(), "of %d slots", slots)
+			holds.Store(false)
+			pass(time.Minute)
+		})
+	}
+}
+
+// TestServicePauses checks that the pauses grow only with each probe, and not
+// with a call, or with a publish that was sent before the service broke.
+func TestServicePauses(t *testing.T) {
+	start := time.Unix(1000, 0)
+	s := NewService(&Policy{BreakAfter: 2})
+	for range 4 {
+		s.AdmitCall()
+	}
+	for _, account := range []string{"a", "b"} {
+		s.End(account, Reply{Missing: true}, start)
+	}
+	for _, account := range []string{"c", "d"} { // these were sent before it broke
+		s.End(account, Reply{Missing: true}, start.Add(15*time.Second))
+	}
+	for _, step := range []struct{ at, until int }{{25, 45}, {30, 45}, {45, 85}} { // seconds
+		now := start.Add(time.Duration(step.at) * time.Second)
+		s.AdmitCall()
+		s.End("a", Reply{Missing: true}, now)
+		_, until := s.Admit(now)
+		assert.EqualValues(t, step.until, until.Sub(start).Seconds(), "at %d s", step.at)
+	}
+}
+
+// TestNoWayBack checks that a closed way back delays no device, repeats each
+// publish twice, and is logged as a warning.
+func TestNoWayBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const accounts = 20
+		var sent atomic.Int64
+		publish := func(context.Context, *Notification) error {
+			sent.Add(1)
+			return fmt.Errorf("%w: open the port", ErrNoWayBack)
+		}
+		var log strings.Builder
+		warnings := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})
+		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Logger: slog.New(warnings)})
+		for i := range accounts {
+			account := fmt.Sprintf("user%d@example.com", i)
+			raise(t, e, message("m1"), account)
+			synctest.Wait()
+			assert.EqualValues(t, i+1, sent.Load())
+		}
+		pass(7 * 24 * time.Hour)
+		assert.NoError(t, e.Close(t.Context()))
+		assert.EqualValues(t, 3*accounts, sent.Load())
+		assert.Equal(t, accounts, strings.Count(log.String(), "no way back: open the port"))
+	})
+}
+
+// TestZeroServiceAdmits checks that either method can be the first one that is
+// called on the zero Service.
+func TestZeroServiceAdmits(t *testing.T) {
+	ok, _ := new(Service).AdmitFairly(newYear, 0)
+	assert.True(t, ok)
+	assert.True(t, new(Service).AdmitCall())
+}
+
+// TestServiceDoneAnswered checks that the deprecated method Done ends an outage
+// after a reply.
+func TestServiceDoneAnswered(t *testing.T) {
+	s := NewService(&Policy{BreakAfter: 1})
+	s.AdmitCall()
+	s.Done(newYear, false)
+	require.True(t, s.Broken())
+	s.AdmitCall()
+	s.Done(newYear, true)
+	assert.False(t, s.Broken())
+	assert.Zero(t, s.InFlight())
+}
+
+// TestServicePausesAfterCancel cancels the publishes that were admitted when
+// the service broke. The pauses between the tries must still grow.
+func TestServicePausesAfterCancel(t *testing.T) {
+	s := NewService(&Policy{BreakAfter: 1, ProbeEvery: 10 * time.Second})
+	for range 5 {
+		s.AdmitCall()
+	}
+	s.End(juliet, Reply{Missing: true}, newYear)
+	for range 4 {
+		s.Cancel()
+	}
+	now := newYear
+	for range 2 {
+		_, now = s.Admit(now)
+		ok, _ := s.Admit(now)
+		require.True(t, ok)
+		s.End(juliet, Reply{Missing: true}, now)
+	}
+	_, next := s.Admit(now)
+	assert.Greater(t, next.Sub(now), 10*time.Second)
+}
+
+// TestServicePauseNeedsTwoAccounts checks that AdmitFairly pauses a broken
+// service only when the tries of two accounts have failed.
+func TestServicePauseNeedsTwoAccounts(t *testing.T) {
+	s := NewService(&Policy{BreakAfter: 2, ProbeEvery: 10 * time.Second})
+	fail := func(account string, now time.Time) {
+		ok, _ := s.AdmitFairly(now, 0)
+		require.True(t, ok, account)
+		s.End(account, Reply{Missing: true}, now)
+	}
+	fail(juliet, newYear)
+	fail("romeo@example.com", newYear)
+
+	now := newYear.Add(10 * time.Second)
+	for range 3 {
+		fail(juliet, now)
+	}
+	fail("romeo@example.com", now)
+	ok, until := s.AdmitFairly(now, 0)
+	assert.False(t, ok)
+	assert.Equal(t, now.Add(20*time.Second), until)
+}
+
+// TestClosePausesBrokenService checks that Close tries a broken service at
+// once, and that the service is paused again if this try fails.
+func TestClosePausesBrokenService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc := double.Publisher{Reply: unreachable}
+		policy := Policy{BreakAfter: 1, ProbeEvery: time.Hour}
+		e := newEngine(t, Config{Publisher: &svc, Policy: policy})
+		for _, n := range []string{"n1", "n2", "n3"} {
+			handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: node(n)})
+		}
+		handle(t, e, offline("m1"))
+		pass(time.Minute)
+		before := len(svc.Published())
+
+		closed := make(chan error)
+		go func() { closed <- e.Close(t.Context()) }()
+		synctest.Wait()
+		assert.Len(t, svc.Published(), before+1)
+		assert.Error(t, <-closed)
+	})
+}
