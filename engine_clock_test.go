@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // This file tests the times that a host hands to an Engine whose clock differs
@@ -34,9 +36,7 @@ func eachSkew(t *testing.T, veto Vetoer, test func(*testing.T, *skewedEngine)) {
 				Host: "example.com", Publisher: PublisherFunc(publish), Veto: veto,
 				Policy: Policy{CarryStanzas: true},
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer e.Close(t.Context())
 			e.wall = e.wall.Add(-skew)
 			e.raise(SessionOpen{Session: skewedPhone})
@@ -48,9 +48,8 @@ func eachSkew(t *testing.T, veto Vetoer, test func(*testing.T, *skewedEngine)) {
 }
 
 func (e *skewedEngine) raise(ev Event) {
-	if _, err := e.Handle(e.t.Context(), ev); err != nil {
-		e.t.Fatal(err)
-	}
+	_, err := e.Handle(e.t.Context(), ev)
+	require.NoError(e.t, err)
 }
 
 // delayingVeto delays each notification until the time that it returns.
@@ -91,9 +90,7 @@ func TestNotBeforeWithSkewInCluster(t *testing.T) {
 			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
 			Veto:      delayingVeto(func(*Notification) time.Time { return want }),
 		}, struct{ Accounts }{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		d.wall = d.wall.Add(-skew)
 		reply := d.vetoPublish(t.Context(), &Notification{Account: testAccount})
 		expect(t, "NotBefore", reply.NotBefore, want)

@@ -28,13 +28,9 @@ func TestKeyFileWithoutLinks(t *testing.T) {
 	defer func() { filelock.Link = os.Link }()
 	name := filepath.Join(t.TempDir(), "webpush.key")
 	created, err := KeyFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	read, err := KeyFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if created.Public() != read.Public() {
 		t.Error("the second call returns another key")
 	}
@@ -48,9 +44,7 @@ func TestKeyFileWithoutLinks(t *testing.T) {
 // a day.
 func TestTokenFollowsClock(t *testing.T) {
 	k, err := GenerateKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	u := &url.URL{Scheme: "https", Host: "push.example.net", Path: "/x"}
 	const hour = int64(time.Hour / time.Second)
 	for _, c := range []struct {
@@ -66,13 +60,9 @@ func TestTokenFollowsClock(t *testing.T) {
 			var cache tokens
 			now := time.Now().Unix()
 			first, err := cache.get(string(k.private), u, "mailto:admin@example.com", now)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			second, err := cache.get(string(k.private), u, "mailto:admin@example.com", now+c.later)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if same := first == second; same != c.same {
 				t.Errorf("tokens are equal: %v, want %v", same, c.same)
 			}

@@ -11,6 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 )
@@ -86,11 +89,10 @@ func TestArchive(t *testing.T) {
 			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
 			check(bodies, fin, true, "j0")
 		}
-		if _, err := juliet.Request(w.ctx(), "set", "",
+		_, err := juliet.Request(w.ctx(), "set", "",
 			element.New(nsMAM, "query").Add(element.New(nsRSM,
-				"set").Add(element.New(nsRSM, "after").Add("?")))); err == nil {
-			t.Error("a query after an unknown message returned no error")
-		}
+				"set").Add(element.New(nsRSM, "after").Add("?"))))
+		assert.Error(t, err, "a query after an unknown message returned no error")
 		for _, c := range []*peer.Client{romeo, nurse, juliet} {
 			c.Close()
 		}
@@ -160,9 +162,8 @@ func TestPreferences(t *testing.T) {
 		if got := kept(prefs("roster", "", "")); got != "n" {
 			t.Errorf("contacts only: archived from %q, want only the nurse", got)
 		}
-		if _, err := juliet.Request(w.ctx(), "set", "", prefs("sometimes", "", "")); err == nil {
-			t.Error("an unknown default was accepted")
-		}
+		_, err = juliet.Request(w.ctx(), "set", "", prefs("sometimes", "", ""))
+		assert.Error(t, err, "an unknown default was accepted")
 		for _, c := range []*peer.Client{juliet, romeo, nurse} {
 			c.Close()
 		}
@@ -177,9 +178,7 @@ func FuzzParseFilter(f *testing.F) {
 	f.Add("juliet@localhost/' OR 1 --", "", "")
 	f.Add("@", "yesterday", "0000-01-01T00:00:00Z")
 	s, err := NewServer(Config{Domain: "localhost", Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	defer s.Close(f.Context())
 	w := &world{t: f, srv: s}
 	w.ok(s.AddAccount("juliet", "pw"))

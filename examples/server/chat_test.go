@@ -20,6 +20,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -73,9 +75,7 @@ type chat struct {
 // newChat starts a server at the address c2s, and a relay at the address front.
 func newChat(t *testing.T, front, c2s string) *chat {
 	dir, err := os.MkdirTemp("", "chat") // t.TempDir is too long for sockets, and private
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	c := &chat{t: t, dir: dir, db: dir + "/data/server.db", relay: newRelay(t, front, c2s),
 		patience: time.Minute, args: []string{
@@ -207,9 +207,7 @@ func (c *chat) run(romeo, juliet chatProgram) {
 
 func (c *chat) ok(err error) {
 	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	require.NoError(c.t, err)
 }
 
 // until waits until done returns true.
@@ -293,9 +291,7 @@ const (
 
 func newRelay(t *testing.T, addr, server string) *relay {
 	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	r := &relay{addr: addr}
 	r.thawed = sync.NewCond(&r.mu)
 	t.Cleanup(func() { l.Close(); r.cut() })
@@ -567,9 +563,8 @@ func (d *desktop) command(name string, args ...string) *exec.Cmd {
 
 func (d *desktop) do(name string, args ...string) {
 	d.t.Helper()
-	if out, err := d.command(name, args...).CombinedOutput(); err != nil {
-		d.t.Fatalf("%s %q: %v\n%s", name, args, err, out)
-	}
+	out, err := d.command(name, args...).CombinedOutput()
+	require.NoError(d.t, err, "%s %q\n%s", name, args, out)
 }
 
 // press presses widgets as soon as they appear. For a label, it only waits.

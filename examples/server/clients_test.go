@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	gox "github.com/xmppo/go-xmpp"
 	"mellium.im/sasl"
 	"mellium.im/xmlstream"
@@ -44,28 +46,18 @@ func listening(t *testing.T) (s *Server, c2s, component string) {
 		AckDelay: time.Hour, ResumeTimeout: time.Hour,
 		Policy: push.Policy{MaxResume: time.Hour, MaxErrors: 3},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, u := range []string{"juliet", "romeo"} {
-		if err := s.AddAccount(u, "pässword"); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, s.AddAccount(u, "pässword"))
 	}
-	if err := s.UseTLS(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.UseTLS())
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		if err := s.Close(ctx); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, s.Close(ctx))
 	})
 	port := func(a net.Addr, err error) string {
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return fmt.Sprint(a.(*net.TCPAddr).Port)
 	}
 	return s, port(s.ListenClients("127.0.0.1:0")), port(s.ListenComponents("127.0.0.1:0"))
@@ -81,9 +73,7 @@ func runProgram(t *testing.T, name string, args ...string) {
 	cmd.Stdout, cmd.Stderr = &out, &out
 	err := cmd.Run()
 	t.Logf("%s", strings.TrimSpace(out.String()))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
 // clientPrograms contains small programs, each with the library of another
@@ -159,9 +149,8 @@ func compiled(source, libraries, debian string) func(t *testing.T) []string {
 		}
 		args := append([]string{"-fPIC", "-o", program, "testdata/" + source},
 			strings.Fields(string(flags))...)
-		if out, err := exec.Command(compiler, args...).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", source, err, out)
-		}
+		out, err := exec.Command(compiler, args...).CombinedOutput()
+		require.NoError(t, err, "%s\n%s", source, out)
 		return []string{program}
 	}
 }
@@ -179,18 +168,12 @@ func runClient(t *testing.T, command []string, port, password string) *clientPro
 	// The certificate is self-signed.
 	cmd.Env = append(os.Environ(), "NODE_TLS_REJECT_UNAUTHORIZED=0", "NODE_NO_WARNINGS=1")
 	in, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var errs bytes.Buffer
 	cmd.Stderr = &errs
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cmd.Start())
 	p := &clientProgram{t: t, in: in, lines: make(chan string, 1000)}
 	ended := make(chan struct{})
 	go func() {
@@ -244,9 +227,7 @@ type cutter struct {
 
 func newCutter(t *testing.T, to string) *cutter {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { l.Close() })
 	c := &cutter{Listener: l}
 	go func() {
@@ -303,9 +284,7 @@ func TestClients(t *testing.T) {
 			plain := c2s
 			if c.websocket {
 				at, err := s.ListenWebSocket("127.0.0.1:0")
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				c2s = fmt.Sprint(at.(*net.TCPAddr).Port)
 			}
 			line := newCutter(t, c2s)
@@ -313,19 +292,14 @@ func TestClients(t *testing.T) {
 			defer cancel()
 			dial := func(port string) net.Conn { return dialTCP(t, "127.0.0.1:"+port) }
 			service, err := peer.ConnectService(dial(component), pushDomain, "component secret")
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			romeo, err := peer.Connect(dial(plain),
 				peer.Login{Domain: "localhost", User: "romeo", Password: "pässword", Resource: "r"})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			say := func(text string) {
 				t.Helper()
-				if _, err := romeo.Chat("juliet@localhost", text); err != nil {
-					t.Fatal(err)
-				}
+				_, err := romeo.Chat("juliet@localhost", text)
+				require.NoError(t, err)
 			}
 			published := func(what string) {
 				t.Helper()
@@ -469,9 +443,7 @@ func goxConnect(t *testing.T, port, user string) *goxClient {
 		StartTLS: true, Mechanism: "PLAIN", Session: true,
 		TLSConfig: &tls.Config{InsecureSkipVerify: true}, DialTimeout: time.Minute,
 	}.NewClient()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	g := &goxClient{c, make(chan string, 100)}
 	go func() {
 		defer close(g.got)
@@ -506,9 +478,8 @@ func goxConnect(t *testing.T, port, user string) *goxClient {
 // with Recv.
 func (g *goxClient) leave(t *testing.T) {
 	t.Helper()
-	if _, err := g.SendOrg("</stream:stream>"); err != nil {
-		t.Error(err)
-	}
+	_, err := g.SendOrg("</stream:stream>")
+	assert.NoError(t, err)
 	for range g.got {
 	}
 }
@@ -538,9 +509,7 @@ func TestGoXMPP(t *testing.T) {
 	srv, c2s, components := listening(t)
 	service, err := peer.ConnectService(dialTCP(t, "127.0.0.1:"+components), pushDomain,
 		"component secret")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	next := func(wait time.Duration) string {
 		ctx, cancel := context.WithTimeout(t.Context(), wait)
 		defer cancel()
@@ -556,10 +525,9 @@ func TestGoXMPP(t *testing.T) {
 	}
 	enable := func(id string) {
 		t.Helper()
-		if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", id, "set",
-			"<enable xmlns='urn:xmpp:push:0' jid='"+pushDomain+"' node='n1'/>"); err != nil {
-			t.Fatal(err)
-		}
+		_, err := phone.RawInformation(phone.JID(), "juliet@localhost", id, "set",
+			"<enable xmlns='urn:xmpp:push:0' jid='"+pushDomain+"' node='n1'/>")
+		require.NoError(t, err)
 		phone.expect(t, "result "+id)
 	}
 	enable("e1")
@@ -570,11 +538,10 @@ func TestGoXMPP(t *testing.T) {
 	romeo := goxConnect(t, c2s, "romeo")
 	chat := func(text string) {
 		t.Helper()
-		if _, _, err := romeo.Send(gox.Chat{
+		_, _, err := romeo.Send(gox.Chat{
 			Remote: "juliet@localhost", Type: "chat", Text: text,
-		}); err != nil {
-			t.Fatal(err)
-		}
+		})
+		require.NoError(t, err)
 	}
 	chat("are you there?")
 	if got := next(time.Minute); got != "n1 true" {
@@ -588,10 +555,9 @@ func TestGoXMPP(t *testing.T) {
 	if got := next(1500 * time.Millisecond); got != "nothing" {
 		t.Errorf("the phone is online, but was notified: %s", got)
 	}
-	if _, err := phone.RawInformation(phone.JID(), "juliet@localhost", "a1", "set",
-		"<query xmlns='urn:xmpp:mam:2'/>"); err != nil {
-		t.Fatal(err)
-	}
+	_, err = phone.RawInformation(phone.JID(), "juliet@localhost", "a1", "set",
+		"<query xmlns='urn:xmpp:mam:2'/>")
+	require.NoError(t, err)
 	phone.expect(t, "archive: are you there?", "archive: here you are", "result a1")
 	phone.leave(t)
 	romeo.leave(t)
@@ -636,9 +602,7 @@ func meet(t *testing.T, port, user string) *mellium {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
 	conn, err := net.Dial("tcp", "127.0.0.1:"+port)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	account := jid.MustParse(user + "@localhost")
 	s, err := xmpp.NewSession(ctx, account.Domain(), account, conn, 0,
 		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
@@ -648,14 +612,10 @@ func meet(t *testing.T, port, user string) *mellium {
 				xmpp.BindResource(),
 			}}
 		}))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	m := &mellium{Session: s, bodies: make(chan string, 100)}
 	go s.Serve(m)
-	if err := s.Send(ctx, stanza.Presence{}.Wrap(nil)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.Send(ctx, stanza.Presence{}.Wrap(nil)))
 	return m
 }
 
@@ -667,14 +627,10 @@ func TestMellium(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	conn, err := net.Dial("tcp", "127.0.0.1:"+components)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	service := jid.MustParse("push.localhost")
 	comp, err := component.NewSession(ctx, service, []byte("component secret"), conn)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	published := make(chan string, 10)
 	go comp.Serve(xmpp.HandlerFunc(func(t xmlstream.TokenReadEncoder,
 		start *xml.StartElement) error {
@@ -701,21 +657,16 @@ func TestMellium(t *testing.T) {
 		xml.StartElement{Name: xml.Name{Space: push.NS, Local: "enable"}, Attr: []xml.Attr{
 			{Name: xml.Name{Local: "jid"}, Value: service.String()},
 			{Name: xml.Name{Local: "node"}, Value: "n1"}}})
-	if err := juliet.UnmarshalIQElement(ctx, enable, stanza.IQ{Type: stanza.SetIQ},
-		nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := romeo.chat(ctx, "juliet@localhost", "online"); err != nil {
-		t.Fatal(err)
-	}
+	err = juliet.UnmarshalIQElement(ctx, enable, stanza.IQ{Type: stanza.SetIQ},
+		nil)
+	require.NoError(t, err)
+	require.NoError(t, romeo.chat(ctx, "juliet@localhost", "online"))
 	if got := <-juliet.bodies; got != "online" {
 		t.Fatalf("received %q", got)
 	}
 	// Without stream management, only a later stanza shows that a message has
 	// arrived.
-	if err := ping.Send(ctx, juliet.Session, jid.MustParse("localhost")); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, ping.Send(ctx, juliet.Session, jid.MustParse("localhost")))
 	juliet.Conn().Close()
 	// Without stream management, a message is lost if it is sent before the
 	// server notices the end.
@@ -735,10 +686,9 @@ func TestMellium(t *testing.T) {
 	if got := <-juliet.bodies; got != "are you there?" {
 		t.Errorf("offline storage had %q", got)
 	}
-	if _, err := history.Fetch(ctx, history.Query{Last: true, Limit: 2},
-		jid.MustParse("juliet@localhost"), juliet.Session); err != nil {
-		t.Fatal(err)
-	}
+	_, err = history.Fetch(ctx, history.Query{Last: true, Limit: 2},
+		jid.MustParse("juliet@localhost"), juliet.Session)
+	require.NoError(t, err)
 	if got := []string{
 		<-juliet.bodies, <-juliet.bodies,
 	}; !slices.Equal(got, []string{"online", "are you there?"}) {

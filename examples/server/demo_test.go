@@ -109,19 +109,14 @@ func TestDemoReplays(t *testing.T) {
 		rec, err := trace.NewRecorder(trace.RecorderConfig{
 			Create: func(string) (io.WriteCloser, error) { return unclosed{&file}, nil },
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := runScript(t.Context(), newTimeline(testWriter{t}),
-			push.Observers(rec.Observer(), history.Observer(), told(&live)), pipes, 1); err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, err)
+		err = runScript(t.Context(), newTimeline(testWriter{t}),
+			push.Observers(rec.Observer(), history.Observer(), told(&live)), pipes, 1)
+		assert.NoError(t, err)
 		if took := time.Since(began); took > 8*time.Second {
 			t.Errorf("the demo took %v, want at most 8s", took)
 		}
-		if err := rec.Close(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, rec.Close())
 		time.Sleep(time.Minute) // until the connections have ended
 	})
 	// The pages use another Engine, as they do after the demo. The history must
@@ -130,15 +125,11 @@ func TestDemoReplays(t *testing.T) {
 		Host:      "localhost",
 		Publisher: new(double.Publisher),
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	pages, err := pushhttp.New(pushhttp.Config{
 		Engine: other, History: history, LoopbackDevelopment: true,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	r := httptest.NewRequest("GET", "http://localhost/trace?jid=juliet@localhost", nil)
 	r.RemoteAddr = "127.0.0.1:1"
 	w := httptest.NewRecorder()
@@ -197,12 +188,9 @@ func TestAfterDemo(t *testing.T) {
 	port := out.waitFor(t, `/connect romeo@localhost server 127\.0\.0\.1 port (\d+)`)
 	romeo, err := peer.Connect(dialTCP(t, "127.0.0.1:"+port),
 		peer.Login{Domain: "localhost", User: "romeo", Password: "demo", Resource: "mine"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := romeo.Chat("juliet@localhost", "Hello"); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	_, err = romeo.Chat("juliet@localhost", "Hello")
+	require.NoError(t, err)
 	out.waitFor(t, `PUBLISH +(juliet) +to push\.localhost: important`)
 	out.waitFor(t, `(juliet)'s phone +RINGS`)
 	if _, err := romeo.Request(ctx, "get", "push.localhost",
@@ -215,18 +203,15 @@ func TestAfterDemo(t *testing.T) {
 		{"juliet", "urn:xmpp:chat-markers:0", "displayed"},
 		{"nurse", "http://jabber.org/protocol/chatstates", "composing"},
 	} {
-		if err := romeo.Send(element.New("", "message", "type", "chat", "to",
+		err := romeo.Send(element.New("", "message", "type", "chat", "to",
 			c[0]+"@localhost").Add(
-			element.New(c[1], c[2], "id", "1"))); err != nil {
-			t.Fatal(err)
-		}
+			element.New(c[1], c[2], "id", "1")))
+		require.NoError(t, err)
 		out.waitFor(t, `romeo@localhost has read the chat with (`+c[0]+`)@localhost`)
 	}
 	romeo.Close()
 	cancel()
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, <-done)
 }
 
 // TestInvitation checks the lines for Gajim and Dino, which depend on the port.

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -34,9 +36,7 @@ func folderLogin(user, resource string) peer.Login {
 func writeStoredFolders(t *testing.T, to string) {
 	ok := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	for name, args := range folders {
 		p := start(t, filepath.Join(to, name),
@@ -91,9 +91,7 @@ func checkStoredFolders(t *testing.T, from string) {
 	t.Parallel()
 	ok := func(t *testing.T, err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	for name, args := range folders {
 		t.Run(name, func(t *testing.T) {
@@ -154,9 +152,7 @@ func TestStoredRecordings(t *testing.T) {
 	}
 	for _, name := range files {
 		f, err := os.Open(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer f.Close()
 		notified := 0
 		replay := trace.NewReplay(func(l *trace.Line) {

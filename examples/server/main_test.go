@@ -66,18 +66,12 @@ func checkInspector(t *testing.T, args ...string) {
 	phone, err := peer.Connect(dialTCP(t, told["clients"]), peer.Login{
 		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone", Resumable: true,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer phone.Close()
-	if err := phone.EnablePush(t.Context(), "push.localhost", "n1", ""); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, phone.EnablePush(t.Context(), "push.localhost", "n1", ""))
 	url, _, _ := strings.Cut(told["inspector"], " ")
 	reply, err := http.Get(url + "account?jid=juliet@localhost")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer reply.Body.Close()
 	page, _ := io.ReadAll(reply.Body)
 	if reply.StatusCode != http.StatusOK || !strings.Contains(string(page), "juliet@localhost") ||
@@ -89,9 +83,7 @@ func checkInspector(t *testing.T, args ...string) {
 	var said string
 	for end := time.Now().Add(time.Minute); time.Now().Before(end); {
 		reply, err := http.Get(url + "metrics")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		b, _ := io.ReadAll(reply.Body)
 		reply.Body.Close()
 		if said = string(b); strings.Contains(said, "push_registrations{") {
@@ -119,24 +111,16 @@ func checkInspector(t *testing.T, args ...string) {
 func TestRecordKeepsOlder(t *testing.T) {
 	o := &options{record: filepath.Join(t.TempDir(), "trace.jsonl")}
 	for i := range 3 {
-		if err := os.WriteFile(o.record, []byte{byte('0' + i)}, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Chtimes(o.record, time.Time{}, time.Unix(int64(1000*i), 0)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(o.record, []byte{byte('0' + i)}, 0o600))
+		require.NoError(t, os.Chtimes(o.record, time.Time{}, time.Unix(int64(1000*i), 0)))
 		r, err := record(o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		// The Recorder closes the file only if it has used it, and Windows
 		// cannot rename an open file.
 		ping := push.Ping{Account: "juliet@example.com"}
 		r.Observer().Started(time.Now(), "example.com", push.Policy{})
 		r.Observer().Decided(1, time.Now(), ping, &push.Decision{Account: ping.Account}, 0)
-		if err := r.Close(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, r.Close())
 	}
 	kept, err := filepath.Glob(o.record + ".*")
 	if err != nil || len(kept) != 3 {
@@ -199,9 +183,7 @@ func TestGuide(t *testing.T) {
 	}
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/hosts.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(string(page), -1)
 	if len(blocks) != 3 {
 		t.Fatalf("the page has %d blocks of Go, want 3", len(blocks))
@@ -216,9 +198,7 @@ func TestGuide(t *testing.T) {
 	rings := func() {
 		t.Helper()
 		source, binary := filepath.Join(dir, "main.go"), filepath.Join(dir, "guide")
-		if err := os.WriteFile(source, []byte(program), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(source, []byte(program), 0o600))
 		if out, err := exec.Command("go", "build", "-o", binary,
 			source).CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s\n%s", err, out, program)

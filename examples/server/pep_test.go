@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -149,12 +152,11 @@ func TestPEP(t *testing.T) {
 			t.Error("no error for retracting a missing item, deleting a missing node or publishing without a node")
 		}
 		// Other users cannot publish here.
-		if _, err := romeo.Request(w.ctx(), "set", "juliet@localhost",
+		_, err = romeo.Request(w.ctx(), "set", "juliet@localhost",
 			element.New(nsPubsub, "pubsub").Add(
 				element.New(nsPubsub, "publish", "node", "a").Add(element.New(nsPubsub,
-					"item").Add(element.New("urn:example", "x"))))); err == nil {
-			t.Error("romeo published to juliet's node")
-		}
+					"item").Add(element.New("urn:example", "x")))))
+		assert.Error(t, err, "romeo published to juliet's node")
 		for _, c := range []*peer.Client{juliet, laptop, romeo, nurse} {
 			c.Close()
 		}
@@ -321,15 +323,9 @@ func TestStoredAccessModels(t *testing.T) {
 	open := func() *Server {
 		t.Helper()
 		s, err := NewServer(Config{Domain: "localhost", Data: dir})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := s.AddAccount("juliet", "pw"); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.restore(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
+		require.NoError(t, s.AddAccount("juliet", "pw"))
+		require.NoError(t, s.restore())
 		return s
 	}
 	want := map[string]string{
@@ -341,9 +337,7 @@ func TestStoredAccessModels(t *testing.T) {
 		s.db.Do("INSERT INTO pep_node (account, node, access, max) VALUES ('juliet@localhost', ?, ?, 1)",
 			"node "+model, model)
 	}
-	if err := s.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.Close(t.Context()))
 	s = open()
 	defer s.Close(t.Context())
 	for model, want := range want {
@@ -474,9 +468,7 @@ func TestPrivateXML(t *testing.T) {
 			_, err = juliet.Request(w.ctx(), "set", "",
 				query(fmt.Sprint("urn:", i), strings.Repeat("x", 200<<10)))
 		}
-		if err == nil || !strings.Contains(err.Error(), "resource-constraint") {
-			t.Errorf("storing 20 MB: %v", err)
-		}
+		assert.ErrorContains(t, err, "resource-constraint", "storing 20 MB")
 	})
 }
 

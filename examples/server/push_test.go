@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -357,15 +358,11 @@ func TestRouterReadyDuringNew(t *testing.T) {
 		ready = srv.push != nil && srv.push.router != nil
 	}}
 	p, err := newPushHost(srv)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if !ready {
 		t.Error("the router is not ready while push.New is running")
 	}
-	if err := p.engine.Close(t.Context()); err != nil {
-		t.Error(err)
-	}
+	assert.NoError(t, p.engine.Close(t.Context()))
 }
 
 // TestDoNotDisturb sets the presence "dnd" on Juliet's laptop. Her phone must
@@ -427,9 +424,7 @@ func TestCallAfterReadMarker(t *testing.T) {
 				Domain: "localhost", ComponentSecret: "secret", Policy: c.policy,
 				AckDelay: time.Hour, ResumeTimeout: time.Hour,
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			w := &world{t: t, srv: s}
 			defer func() { w.ok(s.Close(t.Context())) }()
 			for _, u := range []string{"juliet", "romeo"} {
@@ -495,9 +490,7 @@ func TestAppServer(t *testing.T) {
 		t.Skip("PUSH_TEST_APPSERVER is not set to the path of mod_push_appserver")
 	}
 	own, err := filepath.Abs("testdata")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	port := fmt.Sprint(freeport.Addr().Port)
 	p, err := launch.Prosody("server.localhost", "secret", "pw", fmt.Sprintf(`
 plugin_paths = { "/usr/lib/prosody/modules", %q, %q }
@@ -509,9 +502,7 @@ Component "apps.localhost" "push_appserver"
 	modules_enabled = { "push_appserver_test" }
 	push_appserver_debugging = true
 `, modules, own, port))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer p.Stop()
 	defer func() {
 		if t.Failed() {
@@ -520,9 +511,7 @@ Component "apps.localhost" "push_appserver"
 	}()
 	reply, err := http.PostForm("http://127.0.0.1:"+port+"/push_appserver/v1/register",
 		url.Values{"type": {"test"}, "node": {"n1"}, "token": {"t1"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	b, _ := io.ReadAll(reply.Body)
 	reply.Body.Close()
 	given := strings.Fields(string(b)) // OK, node and secret
@@ -531,19 +520,14 @@ Component "apps.localhost" "push_appserver"
 	}
 
 	conn, err := net.Dial("tcp", p.Components)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	router := &push.Router{Host: "server.localhost"}
 	component, err := peer.ConnectComponent(conn, "server.localhost", "secret",
 		func(e *element.Element) {
-			if _, err := router.HandleReply(e.AppendAlone(nil)); err != nil {
-				t.Error(err)
-			}
+			_, err := router.HandleReply(e.AppendAlone(nil))
+			assert.NoError(t, err)
 		})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer component.Close()
 	router.Send = func(_ context.Context, _ string, iq []byte) error {
 		st, err := element.Parse(iq)

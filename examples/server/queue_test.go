@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -19,9 +21,7 @@ var missed = []string{"O Romeo", "wherefore art thou", "Romeo?"}
 func writeStoredQueue(t *testing.T, to string) {
 	ok := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	p := start(t, filepath.Join(to, "folder"), "-user", "juliet:pw", "-user", "romeo:pw",
 		"-resume-timeout", "3s")
@@ -51,9 +51,7 @@ func TestStoredQueue(t *testing.T) {
 func checkStoredQueue(t *testing.T, from string) {
 	t.Parallel()
 	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(filepath.Join(from, "folder"))); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join(from, "folder"))))
 	p := start(t, dir, "-user", "juliet:pw", "-user", "romeo:pw")
 	defer p.end(syscall.SIGTERM)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -67,7 +65,5 @@ func checkStoredQueue(t *testing.T, from string) {
 			err = romeo.Body(ctx, text)
 		}
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }

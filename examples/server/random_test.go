@@ -14,6 +14,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
@@ -49,9 +52,7 @@ func TestCrowd(t *testing.T) {
 			Domain: "localhost", ComponentSecret: "secret",
 			AckDelay: 3 * time.Second, ResumeTimeout: 10 * time.Minute,
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		closing(t, s)
 		for i := range clients {
 			s.AddAccount("c"+strconv.Itoa(i), "pw")
@@ -60,9 +61,7 @@ func TestCrowd(t *testing.T) {
 			s.AddAccount("s"+strconv.Itoa(i), "pw")
 		}
 		svc, err := peer.ConnectService(pipe(s.ServeComponent), pushDomain, "secret")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		dial := func() net.Conn { return pipe(s.ServeClient) }
 		crowd := make([]*crowdClient, clients)
 		var going sync.WaitGroup
@@ -100,9 +99,8 @@ func TestCrowd(t *testing.T) {
 					to := i + senders*(k%(clients/senders)) // each goroutine has its own recipients
 					body := fmt.Sprintf("%d from %d", k, i)
 					sent[to][body] = time.Now()
-					if _, err := c.Chat(fmt.Sprintf("c%d@localhost", to), body); err != nil {
-						t.Error(err)
-					}
+					_, err := c.Chat(fmt.Sprintf("c%d@localhost", to), body)
+					assert.NoError(t, err)
 				}
 				c.Close()
 			})
@@ -189,9 +187,7 @@ func (c *crowdClient) connect() *peer.Client {
 		return nil
 	}
 	p.Available()
-	if err := p.EnablePush(c.t.Context(), pushDomain, c.login.User, ""); err != nil {
-		c.t.Error(err)
-	}
+	assert.NoError(c.t, p.EnablePush(c.t.Context(), pushDomain, c.login.User, ""))
 	return p
 }
 

@@ -12,6 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
@@ -71,9 +73,8 @@ func TestSessionLifetime(t *testing.T) {
 		romeo.Chat("juliet@localhost", "five")
 		w.published(2*time.Second, "n1 alert")
 		w.published(10 * time.Minute)
-		if _, err := phone.Resume(pipe(w.srv.ServeClient)); err == nil {
-			t.Error("an expired session was resumed")
-		}
+		_, err = phone.Resume(pipe(w.srv.ServeClient))
+		assert.Error(t, err, "an expired session was resumed")
 
 		// The unacknowledged messages are stored offline, and do not notify
 		// again. Now the device has no session.
@@ -137,9 +138,7 @@ func TestResumeRace(t *testing.T) {
 				}
 				ctx, cancel := context.WithTimeout(w.ctx(), time.Hour)
 				defer cancel()
-				if err := phone.Body(ctx, "hello"); err == nil {
-					t.Error("the message arrived twice")
-				}
+				assert.Error(t, phone.Body(ctx, "hello"), "the message arrived twice")
 				w.drop(phone)
 				w.drop(romeo)
 			})
@@ -197,9 +196,8 @@ func TestResumeBeforeDisconnect(t *testing.T) {
 		w.ok(n.Body(w.ctx(), "one"))
 		w.published(time.Hour)
 		// Another account cannot resume the session.
-		if _, err := n.ResumeAs(pipe(w.srv.ServeClient), w.login("romeo", "thief")); err == nil {
-			t.Error("resumed the session of another account")
-		}
+		_, err := n.ResumeAs(pipe(w.srv.ServeClient), w.login("romeo", "thief"))
+		assert.Error(t, err, "resumed the session of another account")
 		romeo.Chat("juliet@localhost", "two")
 		w.ok(n.Body(w.ctx(), "two"))
 		n.Close()
@@ -316,11 +314,10 @@ func TestResumeOthersSession(t *testing.T) {
 	bubble(t, func(w *world) {
 		phone := w.connect("juliet", "phone")
 		w.drop(phone)
-		if _, err := phone.ResumeAs(pipe(w.srv.ServeClient), peer.Login{
+		_, err := phone.ResumeAs(pipe(w.srv.ServeClient), peer.Login{
 			Domain: "localhost", User: "romeo", Password: "pw",
-		}); err == nil || !strings.Contains(err.Error(), "item-not-found") {
-			t.Errorf("romeo resuming juliet's session: got %v, want item-not-found", err)
-		}
+		})
+		assert.ErrorContains(t, err, "item-not-found", "romeo resuming juliet's session")
 		phone = w.resume(phone)
 		w.ok(phone.Settle(w.ctx()))
 		phone.Close()
@@ -420,9 +417,8 @@ func TestResumptionWithALowerCount(t *testing.T) {
 		a.mu.Lock()
 		a.sessions[0].sm.acked += 10 // the client has forgotten these
 		a.mu.Unlock()
-		if _, err := phone.Resume(pipe(w.srv.ServeClient)); err == nil {
-			t.Error("the session was resumed")
-		}
+		_, err := phone.Resume(pipe(w.srv.ServeClient))
+		assert.Error(t, err, "the session was resumed")
 	})
 }
 

@@ -13,6 +13,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/launch"
 	"github.com/xmpp-push/push/internal/element"
@@ -266,9 +269,7 @@ var wireStories = []wireStory{
 		s.must(c.Body(s.ctx, "two"))
 		ctx, cancel := context.WithTimeout(s.ctx, time.Second)
 		defer cancel()
-		if err := c.Body(ctx, "one"); err == nil {
-			s.t.Error("a message arrived twice")
-		}
+		assert.Error(s.t, c.Body(ctx, "one"), "a message arrived twice")
 	}},
 	{name: "long-hibernation", prosody: []string{"n1 plain"}, why: whyNotWoken,
 		run: func(s *stage) {
@@ -301,9 +302,7 @@ type stage struct {
 
 func (s *stage) must(err error) {
 	s.t.Helper()
-	if err != nil {
-		s.t.Fatalf("%s: %v", s.name, err)
-	}
+	require.NoError(s.t, err, s.name)
 }
 
 func (s *stage) node(n string) string { return s.name + "." + n }
@@ -472,19 +471,13 @@ func TestStories(t *testing.T) {
 					AckDelay: 3 * time.Second, ResumeTimeout: 8 * time.Second,
 					Policy: push.Policy{MaxResume: 20 * time.Second, MaxErrors: 3},
 				})
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				closing(t, s)
 				for _, who := range []string{"alice-", "bob-"} {
-					if err := s.AddAccount(who+st.name, "pw"); err != nil {
-						t.Fatal(err)
-					}
+					require.NoError(t, s.AddAccount(who+st.name, "pw"))
 				}
 				svc, err := peer.ConnectService(pipe(s.ServeComponent), pushDomain, "secret")
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				seen := newBoard(svc).play(t, st, ownClock, func() net.Conn {
 					return pipe(s.ServeClient)
 				})
@@ -520,23 +513,17 @@ func TestStoriesOnProsody(t *testing.T) {
 		users = append(users, "alice-"+st.name, "bob-"+st.name)
 	}
 	modules, err := filepath.Abs("testdata")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	settings := fmt.Sprintf(storySettings, modules)
 	p, err := launch.Prosody(pushDomain, "secret", "pw", settings, users...)
 	if errors.Is(err, daemon.ErrMissing) {
 		testenv.Missing(t, "%v", err)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(p.Stop)
 	dial := func(addr string) net.Conn {
 		conn, err := net.Dial("tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return conn
 	}
 	svc, err := peer.ConnectService(dial(p.Components), pushDomain, "secret")

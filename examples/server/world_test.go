@@ -22,6 +22,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -60,20 +61,14 @@ func newWorldLogged(t testing.TB, users int, policy push.Policy, log *slog.Logge
 		AckDelay: 3 * time.Second, ResumeTimeout: 10 * time.Minute,
 		Logger: log,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for i := range users {
-		if err := s.AddAccount(user(i), "pw"); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, s.AddAccount(user(i), "pw"))
 	}
 	closing(t, s)
 	w := &world{t: t, srv: s}
 	w.svc, err = peer.ConnectService(pipe(s.ServeComponent), pushDomain, "secret")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return w
 }
 
@@ -99,9 +94,7 @@ func pipe(serve func(net.Conn)) net.Conn {
 // of other tests.
 func closing(t testing.TB, s *Server) {
 	t.Cleanup(func() {
-		if err := s.Close(context.Background()); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, s.Close(context.Background()))
 		time.Sleep(time.Minute) // until the other side has noticed
 	})
 }
@@ -125,21 +118,15 @@ func (w *world) login(user, resource string) peer.Login {
 func (w *world) connect(user, resource string) *peer.Client {
 	w.t.Helper()
 	c, err := peer.Connect(pipe(w.srv.ServeClient), w.login(user, resource))
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	if err := c.Available(); err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, err)
+	require.NoError(w.t, c.Available())
 	return c
 }
 
 func (w *world) resume(c *peer.Client) *peer.Client {
 	w.t.Helper()
 	n, err := c.Resume(pipe(w.srv.ServeClient))
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, err)
 	return n
 }
 
@@ -159,9 +146,7 @@ func (w *world) drop(c *peer.Client) {
 
 func (w *world) ok(err error) {
 	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, err)
 }
 
 // published waits for the given time, and checks the publishes since its last
@@ -247,12 +232,8 @@ func startCommand(t testing.TB, cmd *exec.Cmd, dir string, args ...string) *proc
 		p.cmd.Stderr = t.Output()
 	}
 	out, err := p.cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := p.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, p.cmd.Start())
 	t.Cleanup(func() {
 		p.cmd.Process.Kill()
 		p.cmd.Wait() // its output must not outlast the test
@@ -331,9 +312,7 @@ func archive(t testing.TB, c *peer.Client) (texts []string) {
 			set.Add(element.New(nsRSM, "after").Add(after))
 		}
 		fin, err := c.Request(t.Context(), "set", "", element.New(nsMAM, "query").Add(set))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for {
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel() // the messages arrive before the result
@@ -494,9 +473,7 @@ func dialTCP(t testing.TB, told string) net.Conn {
 	t.Helper()
 	addr, _, _ := strings.Cut(told, " ")
 	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return conn
 }
 

@@ -9,6 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -25,9 +28,7 @@ func TestNamespaces(t *testing.T) {
 			t.Fatal(head, err)
 		}
 		e, err := r.Next()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if got := e.String(); got != want {
 			t.Errorf("%s: got\n%s, want\n%s", ns, got, want)
 		}
@@ -35,9 +36,8 @@ func TestNamespaces(t *testing.T) {
 			"<message xmlns='jabber:client'", 1) {
 			t.Errorf("AppendAlone: got %s", got)
 		}
-		if _, err := r.Next(); !errors.Is(err, ErrClosed) {
-			t.Errorf("Next after the end of the stream: got %v, want ErrClosed", err)
-		}
+		_, err = r.Next()
+		assert.ErrorIs(t, err, ErrClosed, "Next after the end of the stream")
 	}
 }
 
@@ -85,9 +85,8 @@ func TestLongNamespaceThatDoesNotGrow(t *testing.T) {
 	in := "<a xmlns='" + strings.Repeat("n", 9000) + "'>" + strings.Repeat("<b/>", 50) + "</a>"
 	r := NewReader(strings.NewReader(in + in))
 	for range 2 {
-		if _, err := r.Next(); err != nil {
-			t.Fatal(err)
-		}
+		_, err := r.Next()
+		require.NoError(t, err)
 	}
 }
 
@@ -108,12 +107,10 @@ func TestGrownElementCanReturn(t *testing.T) {
 		message := New("", "message", "type", c.typ).Add(payload)
 		r := NewReader(strings.NewReader(header + message.String()))
 		r.Limit(c.limit)
-		if _, err := r.Header(); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := r.Next(); !errors.Is(err, c.want) {
-			t.Errorf("%+v: got %v", c, err)
-		}
+		_, err := r.Header()
+		require.NoError(t, err)
+		_, err = r.Next()
+		assert.ErrorIs(t, err, c.want, "%+v", c)
 	}
 }
 
@@ -129,9 +126,8 @@ func TestAfterLargeElement(t *testing.T) {
 	r := NewReader(strings.NewReader(`<?xml version="1.0"?><stream:stream xmlns="` + NSComponent +
 		`" xmlns:stream="` + NSStream + `" xmlns:x="urn:x"><a>` +
 		strings.Repeat("b", 2*maxIdleBuffer) + `</a> <x:c/><stream:error/></stream:stream>`))
-	if _, err := r.Header(); err != nil {
-		t.Fatal(err)
-	}
+	_, err := r.Header()
+	require.NoError(t, err)
 	for _, want := range []xml.Name{
 		{Local: "a"}, {Space: "urn:x", Local: "c"}, {Space: NSStream, Local: "error"},
 	} {
@@ -188,9 +184,8 @@ func TestNextErrors(t *testing.T) {
 		"<a><b/>":                             io.EOF,
 		"":                                    io.EOF,
 	} {
-		if _, err := NewReader(strings.NewReader(in)).Next(); !errors.Is(err, want) {
-			t.Errorf("%.20s: %v, want %v", in, err, want)
-		}
+		_, err := NewReader(strings.NewReader(in)).Next()
+		assert.ErrorIs(t, err, want, "%.20s", in)
 	}
 }
 
@@ -204,9 +199,7 @@ func TestKept(t *testing.T) {
 	in := strings.Repeat("<a>", maxDepth-1) + "<b" + attrs + ">" + strings.Repeat(">", 200_000) +
 		"</b>" + strings.Repeat("</a>", maxDepth-1)
 	e, err := NewReader(strings.NewReader(in)).Next()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	e = New("urn:x", "wrap").Add(New("urn:x", "wrap").Add(e))
 	again, err := Parse(e.AppendAlone(nil))
 	if err != nil || string(again.AppendAlone(nil)) != string(e.AppendAlone(nil)) {
@@ -220,15 +213,12 @@ func TestKept(t *testing.T) {
 func TestParseOldNames(t *testing.T) {
 	const stored = `<message xmlns='jabber:client' to='a@b' to:='c'><a: xmlns:='d'>e</a:><f xmlns='}' xmlns:a0='http://www.w3.org/2000/xmlns/' a0:g='h' xmlns:a1='|' a1:g='i'/></message>`
 	e, err := Parse([]byte(stored))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if got, want := e.String(), `<message to='a@b'><a>e</a><f g='h'/></message>`; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	if _, err := NewReader(strings.NewReader(stored)).Next(); !errors.Is(err, ErrXML) {
-		t.Errorf("Next with names that clients refuse: got %v, want ErrXML", err)
-	}
+	_, err = NewReader(strings.NewReader(stored)).Next()
+	assert.ErrorIs(t, err, ErrXML, "Next with names that clients refuse")
 }
 
 // TestSize checks that the size of an element is at least that of its XML. This
@@ -265,9 +255,7 @@ func TestMemory(t *testing.T) {
 		kept := make([]*Element, many)
 		for i := range kept {
 			e, err := NewReader(strings.NewReader(in)).Next()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			kept[i] = e
 			size += e.Size()
 		}
@@ -297,9 +285,8 @@ func TestIdleMemory(t *testing.T) {
 		readers[i] = NewReader(io.MultiReader( // the MultiReader releases readers at their end
 			strings.NewReader("<a xmlns:b='" + strings.Repeat("c", large) + "'>" +
 				strings.Repeat("d", large) + "</a>")))
-		if _, err := readers[i].Next(); err != nil {
-			t.Fatal(err)
-		}
+		_, err := readers[i].Next()
+		require.NoError(t, err)
 		if _, err := readers[i].Next(); err != io.EOF {
 			t.Fatal(err)
 		}
@@ -348,9 +335,7 @@ func FuzzReader(f *testing.F) {
 			t.Errorf("%d bytes became %d", len(b), len(once))
 		}
 		again, err := Parse(once)
-		if err != nil {
-			t.Fatalf("%s: %v", once, err)
-		}
+		require.NoError(t, err, "%s", once)
 		if twice := again.AppendAlone(nil); string(twice) != string(once) {
 			t.Errorf("%s became %s", once, twice)
 		}
@@ -389,9 +374,7 @@ func TestWrittenTagCanReturn(t *testing.T) {
 		text := "<iq xmlns:p='urn:p'><x" + attrs + "/></iq>"
 		for range 2 {
 			e, err := NewReader(strings.NewReader(text)).Next()
-			if err != nil {
-				t.Fatalf("%.50s: %v", text, err)
-			}
+			require.NoError(t, err, "%.50s", text)
 			text = e.String()
 		}
 	}
@@ -400,14 +383,12 @@ func TestWrittenTagCanReturn(t *testing.T) {
 func TestDeclarationsBeforeLogin(t *testing.T) {
 	many := numbered(" xmlns:p%d='p'", maxAttr+1)
 	r := NewReader(strings.NewReader("<s:stream xmlns:s='" + NSStream + "'" + many + ">"))
-	if _, err := r.Header(); !errors.Is(err, ErrTooMuch) {
-		t.Errorf("Header: got %v", err)
-	}
+	_, err := r.Header()
+	assert.ErrorIs(t, err, ErrTooMuch, "Header")
 	r = NewReader(strings.NewReader("<auth" + many + "/>"))
 	r.Limit(16 << 10)
-	if _, err := r.Next(); !errors.Is(err, ErrTooMuch) {
-		t.Errorf("Next: got %v", err)
-	}
+	_, err = r.Next()
+	assert.ErrorIs(t, err, ErrTooMuch, "Next")
 }
 
 func TestStreamErrorInsideStanza(t *testing.T) {
@@ -437,9 +418,7 @@ func FuzzSkip(f *testing.F) {
 		r.Limit(int(limit) + 1)
 		r.Next()
 		if _, isRefused := r.Refused(); isRefused {
-			if err := r.Skip(); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, r.Skip())
 		}
 		r.Limit(maxBytes)
 		if e, err := r.Next(); err != nil || !e.Is("", "next") {

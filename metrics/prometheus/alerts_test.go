@@ -308,9 +308,8 @@ func (r *alertRules) rings(t *testing.T, series map[string][]string, every time.
 	}
 	file := filepath.Join(t.TempDir(), "test.yml")
 	require.NoError(t, os.WriteFile(file, []byte(test.String()), 0o600))
-	if out, err := exec.Command(r.tool, "test", "rules", file).CombinedOutput(); err != nil {
-		t.Errorf("%s", out)
-	}
+	out, err := exec.Command(r.tool, "test", "rules", file).CombinedOutput()
+	assert.NoError(t, err, "%s", out)
 }
 
 // run runs a server. The fault begins after the time normal. run returns the

@@ -200,9 +200,8 @@ func expectEmpty(t *testing.T, ruleFile, series string, queries []string) {
 	}
 	file := filepath.Join(t.TempDir(), "test.yml")
 	require.NoError(t, os.WriteFile(file, []byte(test.String()), 0o600))
-	if out, err := exec.Command(promtool(t), "test", "rules", file).CombinedOutput(); err != nil {
-		t.Errorf("%s", out)
-	}
+	out, err := exec.Command(promtool(t), "test", "rules", file).CombinedOutput()
+	assert.NoError(t, err, "%s", out)
 }
 
 // TestAlertsAfterTrouble checks that a failed scrape or a restart fires no

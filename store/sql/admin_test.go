@@ -37,9 +37,8 @@ func populate(t *testing.T, s *sqlstore.Store, n int) {
 				if i%7 == 0 {
 					r.Health.Succeeded = start.Add(10_000 * time.Hour)
 				}
-				if _, err := s.Enable(ctx, r, 5); err != nil {
-					t.Error(err)
-				}
+				_, err := s.Enable(ctx, r, 5)
+				assert.NoError(t, err)
 			}
 		})
 	}
@@ -49,9 +48,7 @@ func populate(t *testing.T, s *sqlstore.Store, n int) {
 func all(t *testing.T, s *sqlstore.Store, f sqlstore.Filter) (rs []push.Registration) {
 	t.Helper()
 	for r, err := range s.All(ctx, f) {
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		rs = append(rs, r)
 	}
 	return rs
@@ -109,9 +106,7 @@ func TestAllAndPurge(t *testing.T) {
 			t.Errorf("All returned %+v, want a client and no options", whole[0])
 		}
 		for _, err := range s.All(ctx, sqlstore.Filter{}) { // the caller stops early
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			break
 		}
 
@@ -162,17 +157,14 @@ func TestPurgeWhileInUse(t *testing.T) {
 			wg.Go(func() {
 				for i := g; i < n; i += 4 {
 					r := registration(account(i), "n1", 100_000*time.Hour)
-					if _, err := s.Enable(ctx, r, 5); err != nil {
-						t.Error(err)
-					}
+					_, err := s.Enable(ctx, r, 5)
+					assert.NoError(t, err)
 				}
 			})
 		}
 		other := d.fast().open(t, nil) // like another process
 		_, err := other.Purge(ctx, sqlstore.Filter{Before: start.Add(50_000 * time.Hour)})
-		if err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, err)
 		wg.Wait()
 		for g := range 2 {
 			for i := g; i < n; i += 4 {
@@ -210,9 +202,8 @@ func TestReplaceWhileInUse(t *testing.T) {
 					default:
 					}
 					r := registration(account(i%n), "n1", 100_000*time.Hour)
-					if _, err := s.Enable(ctx, r, 5); err != nil {
-						t.Error(err)
-					}
+					_, err := s.Enable(ctx, r, 5)
+					assert.NoError(t, err)
 					// A process that never pauses can keep SQLite locked.
 					time.Sleep(20 * time.Millisecond)
 				}
@@ -317,9 +308,7 @@ func TestCount(t *testing.T) {
 		populate(t, s, 300)
 		var want push.RegistrationCounts
 		for r, err := range s.All(ctx, sqlstore.Filter{}) {
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			want.Add(r.Health)
 		}
 		got, err := s.Count(ctx)
@@ -338,9 +327,7 @@ func TestDisabled(t *testing.T) {
 		populate(t, s, 300)
 		var want []push.Registration
 		for r, err := range s.All(ctx, sqlstore.Filter{Disabled: true}) {
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			want = append(want, r)
 		}
 		slices.SortStableFunc(want, func(a, b push.Registration) int {

@@ -9,6 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
@@ -33,10 +36,9 @@ func TestCorruptHookFails(t *testing.T) {
 			s := d.open(t, &sqlstore.Options{CacheSize: -1, Corrupt: corrupt})
 			mustEnable(t, s, registration(account(0), "n0", 0), 5)
 			mustEnable(t, s, registration(account(0), "n1", 0), 5)
-			if _, err := d.handle(t).Exec("UPDATE " + d.table() +
-				" SET wishes = x'63' WHERE node = 'n1'"); err != nil {
-				t.Fatal(err)
-			}
+			_, err := d.handle(t).Exec("UPDATE " + d.table() +
+				" SET wishes = x'63' WHERE node = 'n1'")
+			require.NoError(t, err)
 			if rs := mustList(t, s, account(0)); len(rs) != 1 {
 				t.Errorf("%d registrations, want 1", len(rs))
 			}
@@ -61,16 +63,13 @@ func TestCorruptOutsideTransactions(t *testing.T) {
 			locked <- err
 		}})
 		mustEnable(t, s, registration(account(0), "n0", 0), 5)
-		if _, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1",
-			[]byte("c")); err != nil {
-			t.Fatal(err)
-		}
+		_, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1",
+			[]byte("c"))
+		require.NoError(t, err)
 		mustEnable(t, s, registration(account(0), "n1", 0), 5)
 		select {
 		case err := <-locked:
-			if err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, err)
 		case <-time.After(time.Minute):
 			t.Fatal("the row was not reported")
 		}
@@ -104,9 +103,7 @@ func TestListenerChangedFails(t *testing.T) {
 			// The Listener misses what is announced before it has started.
 			deadline := time.After(time.Minute)
 			for calls := 0; calls < 2; {
-				if err := there.Announce(ctx); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, there.Announce(ctx))
 				select {
 				case <-told:
 					calls++

@@ -46,9 +46,7 @@ var storeFaults = map[string]func(t *testing.T) (d database, fault func(t *testi
 		return d, func(t *testing.T) func() {
 			fill := filepath.Join(dir, "fill")
 			f, err := os.Create(fill)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			for block := make([]byte, 4096); err == nil; {
 				_, err = f.Write(block)
 			}
@@ -122,9 +120,7 @@ func TestPublishWithoutStore(t *testing.T) {
 					return nil
 				}),
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			closed := false
 			defer func() {
 				if !closed {
@@ -138,10 +134,9 @@ func TestPublishWithoutStore(t *testing.T) {
 					ID: fmt.Sprint("m", j), Kind: push.KindMessage, To: account(i),
 					From: "romeo@example.net", Class: push.ClassImportant,
 				}
-				if _, err := e.Handle(ctx,
-					push.Offline{Account: account(i), Stanza: st}); err != nil {
-					t.Errorf("message %d of account %d: %v", j, i, err)
-				}
+				_, err := e.Handle(ctx,
+					push.Offline{Account: account(i), Stanza: st})
+				assert.NoError(t, err, "message %d of account %d", j, i)
 			}
 			wait := func(n int) {
 				t.Helper()
@@ -164,14 +159,12 @@ func TestPublishWithoutStore(t *testing.T) {
 					services = append(services, "broken.example")
 				}
 				for _, service := range services {
-					if _, err := e.Handle(ctx, push.SessionOpen{Session: session}); err != nil {
-						t.Fatal(err)
-					}
-					if _, err := e.Handle(ctx, push.PushEnable{
+					_, err := e.Handle(ctx, push.SessionOpen{Session: session})
+					require.NoError(t, err)
+					_, err = e.Handle(ctx, push.PushEnable{
 						Session: session, Key: push.Key{Service: service, Node: "n"},
-					}); err != nil {
-						t.Fatal(err)
-					}
+					})
+					require.NoError(t, err)
 				}
 				offline(i, 0) // so that each device has a success
 			}
@@ -208,9 +201,7 @@ func TestPublishWithoutStore(t *testing.T) {
 			mend()
 			late, cancel := context.WithTimeout(ctx, time.Minute)
 			defer cancel()
-			if err := e.Close(late); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, e.Close(late))
 			closed = true
 			// The database must have the same state as the Engine.
 			check := d.open(t, &sqlstore.Options{CacheSize: -1})
@@ -293,9 +284,7 @@ func (n *node) listen(t *testing.T, d database) {
 func (n *node) handle(t *testing.T, ev push.Event) push.Decision {
 	t.Helper()
 	d, err := n.Handle(ctx, ev)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return d
 }
 
@@ -303,9 +292,7 @@ func (n *node) handle(t *testing.T, ev push.Event) push.Decision {
 func (n *node) kept(t *testing.T, account string) (nodes []string) {
 	t.Helper()
 	st, err := n.Inspect(ctx, account)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, r := range st.Registrations {
 		nodes = append(nodes, r.Node)
 	}
@@ -338,10 +325,9 @@ func TestTwoEngines(t *testing.T) {
 			wg.Go(func() {
 				for j := range each {
 					k := push.Key{Service: "push.example.net", Node: fmt.Sprint(i, "-", j)}
-					if _, err := n.Handle(ctx,
-						push.PushEnable{Session: session, Key: k}); err != nil {
-						t.Error(err)
-					}
+					_, err := n.Handle(ctx,
+						push.PushEnable{Session: session, Key: k})
+					assert.NoError(t, err)
 					enabled[i] = append(enabled[i], k.Node)
 					if got := stored(t, n.store, account(0)); len(got) > limit {
 						t.Errorf("%d registrations at a limit of %d", len(got), limit)
@@ -428,10 +414,9 @@ func TestQueriesPerEvent(t *testing.T) {
 		d, r := plain.record(t)
 		n := newNode(t, d, nil, 5)
 		mustEnable(t, n.store, registration(account(0), "n1", 0), 5)
-		if err := n.store.Update(ctx, account(0), registration("", "n1", 0).Key,
-			push.Update{Succeeded: time.Now()}); err != nil {
-			t.Fatal(err)
-		}
+		err := n.store.Update(ctx, account(0), registration("", "n1", 0).Key,
+			push.Update{Succeeded: time.Now()})
+		require.NoError(t, err)
 		// The stored notifications are read before the first event is decided.
 		n.handle(t, push.Offline{
 			Account: account(2), Stanza: push.Stanza{
@@ -574,9 +559,8 @@ func TestPendingAfterRestart(t *testing.T) {
 		e := newWaiting(t, s, unavailable, push.KeepLate)
 		const messages = 5 * keptAccounts
 		for i := range messages {
-			if _, err := e.Handle(ctx, offlineMessage(i)); err != nil {
-				t.Fatal(err)
-			}
+			_, err := e.Handle(ctx, offlineMessage(i))
+			require.NoError(t, err)
 		}
 		short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 		defer cancel()
@@ -611,26 +595,21 @@ func TestPendingAfterRestart(t *testing.T) {
 		// The host raises the same stanzas again, because it reads its offline
 		// storage after the restart.
 		for i := range messages {
-			if _, err := next.Handle(ctx, offlineMessage(i)); err != nil {
-				t.Fatal(err)
-			}
+			_, err := next.Handle(ctx, offlineMessage(i))
+			require.NoError(t, err)
 		}
 		require.Eventually(t, func() bool { return sum(counts(well)) >= messages },
 			20*time.Second, 10*time.Millisecond, "not all %d messages were sent", messages)
 		late, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
-		if err := next.Close(late); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, next.Close(late))
 		for a, n := range counts(well) {
 			if n != messages/keptAccounts {
 				t.Errorf("%s was notified of %d messages, want %d", a, n, messages/keptAccounts)
 			}
 		}
 		for k, err := range s.Kept(ctx) {
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if !doubt[k.Account] {
 				t.Errorf("a notification for %s is still kept", k.Account)
 			}
@@ -643,9 +622,7 @@ func snapshots(t *testing.T, s *sqlstore.Store) map[string]string {
 	t.Helper()
 	states := map[string]string{}
 	for k, err := range s.Kept(ctx) {
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		states[k.Account] = string(k.State)
 	}
 	return states
@@ -782,9 +759,7 @@ func TestPendingAfterKill(t *testing.T) {
 				}
 				late, cancel := context.WithTimeout(ctx, 20*time.Second)
 				defer cancel()
-				if err := next.Close(late); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, next.Close(late))
 				for a, n := range all {
 					if got := counts(well)[a]; got < safe[a] || got > n ||
 						mode == push.KeepNone && got != 0 {

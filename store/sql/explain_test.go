@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/require"
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 )
@@ -155,9 +156,8 @@ func testIndexes(t *testing.T, indexTokens bool) {
 			fmt.Sprint(rows) + ") INSERT INTO " + d.table() +
 			" (account, service, node, options, key_id, client, enabled, errors, refusals, succeeded, disabled, cause) SELECT 'user' || i || '@example.com', 'push.example.net', 'n', NULL, '', '', i, 0, 0, 0, 0, '' FROM n"
 		for _, q := range []string{fill, "ANALYZE"} {
-			if _, err := db.Exec(q); err != nil {
-				t.Fatal(err)
-			}
+			_, err := db.Exec(q)
+			require.NoError(t, err)
 		}
 		r.mu.Lock()
 		clear(r.seen) // ignore the statements of the migration
@@ -170,9 +170,7 @@ func testIndexes(t *testing.T, indexTokens bool) {
 		for _, u := range []push.Update{
 			{Errors: 1}, {Disabled: start, Cause: "gone"}, {Succeeded: start},
 		} {
-			if err := s.Update(ctx, one.Account, one.Key, u); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, s.Update(ctx, one.Account, one.Key, u))
 		}
 		if indexTokens {
 			mustFindHolders(t, s, one.Key)
@@ -186,15 +184,12 @@ func testIndexes(t *testing.T, indexTokens bool) {
 			{Disabled: true},
 		} {
 			for _, err := range s.All(ctx, f) {
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				break
 			}
 			if f != (sqlstore.Filter{}) {
-				if _, err := s.Purge(ctx, f); err != nil {
-					t.Fatal(err)
-				}
+				_, err := s.Purge(ctx, f)
+				require.NoError(t, err)
 			}
 		}
 		mustEnable(t, d.open(t, nil), one, 2)
@@ -247,22 +242,16 @@ func explain(t *testing.T, d database, query string, args []any) (plan string) {
 		args = append([]any{pgx.QueryExecModeSimpleProtocol}, args...)
 	}
 	rows, err := d.handle(t).Query(verb+query, args...)
-	if err != nil {
-		t.Fatalf("%s: %v", query, err)
-	}
+	require.NoError(t, err, query)
 	defer rows.Close()
 	columns, err := rows.Columns()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for rows.Next() {
 		line := make([]any, len(columns))
 		for i := range line {
 			line[i] = new(any)
 		}
-		if err := rows.Scan(line...); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, rows.Scan(line...))
 		plan += fmt.Sprintln(*line[len(line)-1].(*any))
 	}
 	return plan

@@ -49,12 +49,10 @@ func TestServerStopAndStart(t *testing.T) {
 	} {
 		down()
 		begin := time.Now()
-		if _, err := s.Enable(ctx, registration(account(0), "n2", 0), 5); err == nil {
-			t.Errorf("%s: Enable succeeded without a server", name)
-		}
-		if _, err := s.List(ctx, account(1)); err == nil {
-			t.Errorf("%s: List succeeded without a server", name)
-		}
+		_, err := s.Enable(ctx, registration(account(0), "n2", 0), 5)
+		assert.Error(t, err, "%s: Enable succeeded without a server", name)
+		_, err = s.List(ctx, account(1))
+		assert.Error(t, err, "%s: List succeeded without a server", name)
 		if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err == nil ||
 			errors.Is(err, push.ErrNotRegistered) {
 			t.Errorf("%s: Update returned %v without a server", name, err)
@@ -157,14 +155,10 @@ func testReadOnly(t *testing.T, d database, openReadOnly func(string) (*sql.DB, 
 	kept := registration(account(0), "n1", 0)
 	mustEnable(t, d.open(t, nil), kept, 5)
 	db, err := openReadOnly(d.where)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer db.Close()
 	s, err := d.tryOpen(db, nil)
-	if err != nil {
-		t.Fatalf("Open of a read-only database that is up to date: %v", err)
-	}
+	require.NoError(t, err, "Open of a read-only database that is up to date")
 	// PostgreSQL may be a standby for a moment, so the Store repeats each
 	// change for ten seconds.
 	var wg sync.WaitGroup
@@ -188,13 +182,10 @@ func TestFullDisk(t *testing.T) {
 		db := d.handle(t)
 		db.SetMaxOpenConns(1) // the pragma applies to one connection
 		s, err := d.tryOpen(db, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		pages := func(n int) {
-			if _, err := db.Exec(fmt.Sprint("PRAGMA max_page_count = ", n)); err != nil {
-				t.Fatal(err)
-			}
+			_, err := db.Exec(fmt.Sprint("PRAGMA max_page_count = ", n))
+			require.NoError(t, err)
 		}
 		pages(30)
 		testFull(t, s, func() { pages(1 << 30) })
@@ -219,9 +210,7 @@ func TestFullDisk(t *testing.T) {
 
 		s := d.open(t, nil)
 		testFull(t, s, func() {
-			if err := exec.Command("mount", "-o", "remount,size=8m", dir).Run(); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, exec.Command("mount", "-o", "remount,size=8m", dir).Run())
 		})
 	})
 	t.Run("postgres", func(t *testing.T) {
@@ -241,15 +230,12 @@ func TestFullDisk(t *testing.T) {
 		if out, err := exec.Command("chown", "postgres:", dir).CombinedOutput(); err != nil {
 			t.Fatal(err, string(out))
 		}
-		if _, err := d.handle(t).Exec("CREATE TABLESPACE small LOCATION '" + dir +
-			"'"); err != nil {
-			t.Fatal(err)
-		}
+		_, err := d.handle(t).Exec("CREATE TABLESPACE small LOCATION '" + dir +
+			"'")
+		require.NoError(t, err)
 		d.where += "&default_tablespace=small"
 		testFull(t, d.open(t, nil), func() {
-			if err := exec.Command("mount", "-o", "remount,size=64m", dir).Run(); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, exec.Command("mount", "-o", "remount,size=64m", dir).Run())
 		})
 	})
 }
@@ -310,10 +296,9 @@ func TestCorruptRow(t *testing.T) {
 				for _, data := range []string{"", "[", "{}", "null", `[{"var":1}]`, "[] []",
 					"\x00\xff",
 					`[{"var":"secret","values":["` + plainSecret + `"]}`} {
-					if _, err := db.Exec("UPDATE "+d.table()+" SET options = $1 WHERE node = 'n1'",
-						[]byte(data)); err != nil {
-						t.Fatal(err)
-					}
+					_, err := db.Exec("UPDATE "+d.table()+" SET options = $1 WHERE node = 'n1'",
+						[]byte(data))
+					require.NoError(t, err)
 					s.ForgetAll()
 					told = nil
 					rs := mustList(t, s, account(0))
@@ -333,10 +318,9 @@ func TestCorruptRow(t *testing.T) {
 				}
 				// Other calls still work, and a new enable repairs the
 				// registration.
-				if err := s.Update(ctx, account(0), registration("", "n1", 0).Key,
-					pushErrors(1)); err != nil {
-					t.Error(err)
-				}
+				err := s.Update(ctx, account(0), registration("", "n1", 0).Key,
+					pushErrors(1))
+				assert.NoError(t, err)
 				mustEnable(t, s, registration(account(0), "n1", time.Second), 5)
 				told = nil
 				if rs := mustList(t, s, account(0)); len(rs) != 3 || len(told) != 0 {
@@ -355,13 +339,10 @@ func TestContextEndsWhileLocked(t *testing.T) {
 		kept := registration(account(0), "n1", 0)
 		mustEnable(t, s, kept, 5)
 		tx, err := d.handle(t).Begin()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer func() { _ = tx.Rollback() }()
-		if _, err := tx.Exec("UPDATE " + d.table() + " SET errors = 7"); err != nil {
-			t.Fatal(err)
-		}
+		_, err = tx.Exec("UPDATE " + d.table() + " SET errors = 7")
+		require.NoError(t, err)
 		for name, call := range map[string]func(ctx context.Context) error{
 			"Enable": func(ctx context.Context) error {
 				_, err := s.Enable(ctx, registration(account(0), "n1", 48*time.Hour), 5)
@@ -377,9 +358,7 @@ func TestContextEndsWhileLocked(t *testing.T) {
 		} {
 			ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 			begin := time.Now()
-			if err := call(ctx); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("%s: got %v, want the context's error", name, err)
-			}
+			assert.ErrorIs(t, call(ctx), context.DeadlineExceeded, name)
 			if took := time.Since(begin); took > promptly {
 				t.Errorf("%s took %v", name, took)
 			}
@@ -388,14 +367,10 @@ func TestContextEndsWhileLocked(t *testing.T) {
 		// The change must be made when the other transaction has ended.
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, s.Update(ctx, kept.Account, kept.Key, pushErrors(1)))
 		})
 		time.Sleep(300 * time.Millisecond) // longer than the timeout of SQLite
-		if err := tx.Commit(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, tx.Commit())
 		wg.Wait()
 		if rs := mustList(t, s, account(0)); rs[0].Health.Errors != 8 {
 			t.Errorf("%d errors, want 8", rs[0].Health.Errors)
@@ -420,20 +395,15 @@ func TestSQLiteRemovedSecret(t *testing.T) {
 	d := newSQLite(t)
 	db := d.handle(t)
 	s, err := d.tryOpen(db, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	r := registration(account(0), "n1", 0)
 	r.Options = []push.Field{{Var: "secret", Values: []string{"open sesame"}}}
 	stored := func() (found bool) {
-		if _, err := db.Exec("PRAGMA wal_checkpoint(TRUNCATE)"); err != nil {
-			t.Fatal(err)
-		}
+		_, err := db.Exec("PRAGMA wal_checkpoint(TRUNCATE)")
+		require.NoError(t, err)
 		for _, suffix := range []string{"", "-wal"} {
 			data, err := os.ReadFile(d.where + suffix)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			found = found || strings.Contains(string(data), "open sesame")
 		}
 		return found
@@ -442,9 +412,8 @@ func TestSQLiteRemovedSecret(t *testing.T) {
 	if !stored() {
 		t.Fatal("the secret of a device is not in the files")
 	}
-	if _, err := s.Remove(ctx, r.Account, r.Key); err != nil {
-		t.Fatal(err)
-	}
+	_, err = s.Remove(ctx, r.Account, r.Key)
+	require.NoError(t, err)
 	if stored() {
 		t.Error("the secret of a removed device is still in the files")
 	}
@@ -459,17 +428,13 @@ func TestSQLiteSettings(t *testing.T) {
 	} {
 		for range 2 { // two connections
 			conn, err := db.Conn(ctx)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			var got string
 			if err := conn.QueryRowContext(ctx, "PRAGMA "+pragma).Scan(&got); err != nil ||
 				got != want {
 				t.Errorf("%s is %s, %v, want %s", pragma, got, err, want)
 			}
-			if err := conn.Close(); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, conn.Close())
 		}
 	}
 }

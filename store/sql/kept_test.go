@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/wishes"
@@ -46,9 +48,7 @@ func TestKeptByOwner(t *testing.T) {
 			mustKeep(t, a, s, "of a")
 			mustKeep(t, b, s, "of b")
 		}
-		if err := a.Keep(ctx, "romeo", nil); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, a.Keep(ctx, "romeo", nil))
 		if got := kept(t, a); got != "juliet=of a" {
 			t.Errorf("Kept returns %q for a", got)
 		}
@@ -77,10 +77,9 @@ func TestKeptIsEncrypted(t *testing.T) {
 		}
 		db := d.handle(t)
 		stored := func(account string) (state []byte) {
-			if err := db.QueryRow("SELECT state FROM "+d.prefix+
-				"kept WHERE owner = 'a' AND account = $1", account).Scan(&state); err != nil {
-				t.Fatal(err)
-			}
+			err := db.QueryRow("SELECT state FROM "+d.prefix+
+				"kept WHERE owner = 'a' AND account = $1", account).Scan(&state)
+			require.NoError(t, err)
 			return state
 		}
 		const n = 150 // several pages
@@ -94,9 +93,7 @@ func TestKeptIsEncrypted(t *testing.T) {
 		s := open("a", keyring("k1", "k1"))
 		mustKeep(t, open("b", keyring("k1", "k1")), account(0), "of another")
 		// Reseal must not count the row that Announce writes on SQLite.
-		if err := s.Announce(ctx); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, s.Announce(ctx))
 		if got, err := s.Reseal(ctx); got != n || err != nil {
 			t.Errorf("Reseal without an earlier key: %d, %v", got, err)
 		}
@@ -137,10 +134,9 @@ func TestKeptIsEncrypted(t *testing.T) {
 		} {
 			mustKeep(t, s, account(0), "mine")
 			mustKeep(t, s, account(1), "mine")
-			if _, err := db.Exec(fmt.Sprintf(q, d.prefix+"kept"), account(1),
-				account(0)); err != nil {
-				t.Fatal(err)
-			}
+			_, err := db.Exec(fmt.Sprintf(q, d.prefix+"kept"), account(1),
+				account(0))
+			require.NoError(t, err)
 			told = nil
 			if got := kept(t, s); strings.HasPrefix(got, account(0)) || len(told) == 0 ||
 				told[0].Account != account(0) || errors.Is(told[0], sqlstore.ErrKey) {
@@ -170,9 +166,8 @@ func TestEncryptedColumnsCannotBeSwapped(t *testing.T) {
 				len(told) > 0 {
 				t.Fatalf("before: %+v, reported %v", rs, told)
 			}
-			if _, err := db.Exec("UPDATE " + d.table() + " " + q); err != nil {
-				t.Fatal(err)
-			}
+			_, err := db.Exec("UPDATE " + d.table() + " " + q)
+			require.NoError(t, err)
 			if rs := mustList(t, s, r.Account); len(rs) != 0 || len(told) != 1 ||
 				errors.Is(told[0], sqlstore.ErrKey) {
 				t.Errorf("%s: accepted %+v, reported %v", q, rs, told)
@@ -194,10 +189,9 @@ func TestResealWishes(t *testing.T) {
 		mustEnable(t, d.open(t, nil), r, 5)
 		readable := func() bool {
 			var data []byte
-			if err := d.handle(t).QueryRow("SELECT wishes FROM " +
-				d.table()).Scan(&data); err != nil {
-				t.Fatal(err)
-			}
+			err := d.handle(t).QueryRow("SELECT wishes FROM " +
+				d.table()).Scan(&data)
+			require.NoError(t, err)
 			return bytes.Contains(data, []byte("0123456789abcdef"))
 		}
 		if !readable() {
@@ -227,10 +221,9 @@ func TestUnreadableWishes(t *testing.T) {
 			mustEnable(t, s, registration(account(0), fmt.Sprint("n", i), 0), 5)
 		}
 		for _, data := range []string{"", "\x63", "\x01\x01\xff\xff\xff\xff\x7f" + plainSecret} {
-			if _, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1 WHERE node = 'n1'",
-				[]byte(data)); err != nil {
-				t.Fatal(err)
-			}
+			_, err := d.handle(t).Exec("UPDATE "+d.table()+" SET wishes = $1 WHERE node = 'n1'",
+				[]byte(data))
+			require.NoError(t, err)
 			told = nil
 			if rs := mustList(t, s, account(0)); len(rs) != 1 || rs[0].Node != "n0" ||
 				len(told) != 1 || told[0].Node != "n1" {
@@ -286,9 +279,7 @@ func TestKillDuringKeep(t *testing.T) {
 			_ = p.Wait()
 			n := 0
 			for k, err := range s.Kept(ctx) {
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				var i int
 				if _, err := fmt.Sscan(string(k.State), &i); err != nil ||
 					string(k.State) != fmt.Sprint(i, " ", strings.Repeat(fmt.Sprint(i, " "), 500)) {

@@ -13,6 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
@@ -45,9 +48,7 @@ func findSecret(t *testing.T, dir string) (found []string) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return found
 }
 
@@ -61,9 +62,7 @@ func useSecrets(t *testing.T, s *sqlstore.Store) {
 		for _, u := range []push.Update{
 			pushErrors(1), {Disabled: start, Cause: "gone"}, {Succeeded: start},
 		} {
-			if err := s.Update(ctx, r.Account, r.Key, u); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, s.Update(ctx, r.Account, r.Key, u))
 		}
 		if i%2 == 0 {
 			mustRemove(t, s, r.Account, r.Key)
@@ -75,39 +74,31 @@ func TestSecretsEncryptedInSQLite(t *testing.T) {
 	d := newSQLite(t)
 	db := d.handle(t)
 	s, err := d.tryOpen(db, &sqlstore.Options{Keys: keyring("k1", "k1")})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	useSecrets(t, s)
 	if found := findSecret(t, filepath.Dir(d.where)); len(found) > 0 {
 		t.Errorf("the secret is stored unencrypted in %v", found)
 	}
-	if err := db.Close(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, db.Close())
 	if found := findSecret(t, filepath.Dir(d.where)); len(found) > 0 {
 		t.Errorf("after Close, the secret is stored unencrypted in %v", found)
 	}
 
 	// Without encryption, the secret is in the files. After Reseal, it is not.
 	plain, err := d.tryOpen(d.handle(t), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	mustEnable(t, plain, secretRegistration(100), 5)
 	if found := findSecret(t, filepath.Dir(d.where)); len(found) == 0 {
 		t.Fatal("the unencrypted secret was not found, so this test cannot work")
 	}
 	db = d.handle(t)
-	if s, err = d.tryOpen(db, &sqlstore.Options{Keys: keyring("k1", "k1")}); err != nil {
-		t.Fatal(err)
-	}
+	s, err = d.tryOpen(db, &sqlstore.Options{Keys: keyring("k1", "k1")})
+	require.NoError(t, err)
 	if n, err := s.Reseal(ctx); n != 1 || err != nil {
 		t.Fatalf("Reseal: %d, %v", n, err)
 	}
-	if _, err := db.Exec("PRAGMA wal_checkpoint(TRUNCATE)"); err != nil {
-		t.Fatal(err)
-	}
+	_, err = db.Exec("PRAGMA wal_checkpoint(TRUNCATE)")
+	require.NoError(t, err)
 	if found := findSecret(t, filepath.Dir(d.where)); len(found) > 0 {
 		t.Errorf("after Reseal, the secret is stored unencrypted in %v", found)
 	}
@@ -122,16 +113,13 @@ func TestSecretsEncryptedInPostgres(t *testing.T) {
 	d := database{sqlstore.Postgres, server.URL, "push_", postgres.Open, server}
 	dump := func() {
 		t.Helper()
-		if _, err := d.handle(t).Exec("CHECKPOINT"); err != nil {
-			t.Fatal(err)
-		}
+		_, err := d.handle(t).Exec("CHECKPOINT")
+		require.NoError(t, err)
 		out := server.Dump(t)
 		if !strings.Contains(string(out), account(29)) {
 			t.Fatal("the dump lacks the registrations")
 		}
-		if err := os.WriteFile(filepath.Join(server.Dir, "dump"), out, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(server.Dir, "dump"), out, 0o600))
 	}
 	useSecrets(t, d.open(t, &sqlstore.Options{Keys: keyring("k1", "k1")}))
 	dump()
@@ -205,19 +193,16 @@ func TestKeyRotation(t *testing.T) {
 				}
 				r := registration(account(i), "n1", time.Hour)
 				r.Client = "written meanwhile"
-				if _, err := writer.Enable(ctx, r, 5); err != nil {
-					t.Error(err)
-				}
+				_, err := writer.Enable(ctx, r, 5)
+				assert.NoError(t, err)
 			}
 		})
-		if _, err := resealer.Reseal(ctx); err != nil {
-			t.Error(err)
-		}
+		_, err := resealer.Reseal(ctx)
+		assert.NoError(t, err)
 		close(stop)
 		wg.Wait()
-		if _, err := resealer.Reseal(ctx); err != nil {
-			t.Error(err)
-		}
+		_, err = resealer.Reseal(ctx)
+		assert.NoError(t, err)
 		last := open(keyring("k2", "k2"))
 		seen := 0
 		for i := range n {
@@ -256,9 +241,8 @@ func TestKeyRotation(t *testing.T) {
 			t.Errorf("Reseal without the key: %d, %v, reported %d", got, err, len(corrupt))
 		}
 		// This removes the encryption again.
-		if _, err := open(keyring("", "k2")).Reseal(ctx); err != nil {
-			t.Error(err)
-		}
+		_, err = open(keyring("", "k2")).Reseal(ctx)
+		assert.NoError(t, err)
 		if rs := mustList(t, open(sqlstore.Keyring{}), account(1)); len(rs) != 1 {
 			t.Errorf("registrations after the encryption was removed: %+v", rs)
 		}
@@ -287,9 +271,8 @@ func TestEncryptionIsBoundToKey(t *testing.T) {
 		db := d.handle(t)
 		for _, from := range keys {
 			q := fmt.Sprintf("UPDATE %[1]s SET options = (SELECT options FROM %[1]s WHERE service = $1 AND node = $2)", d.table())
-			if _, err := db.Exec(q, from.Service, from.Node); err != nil {
-				t.Fatal(err)
-			}
+			_, err := db.Exec(q, from.Service, from.Node)
+			require.NoError(t, err)
 			corrupt = nil
 			if rs := mustList(t, s, account(0)); len(rs) > 1 || len(corrupt) < len(keys)-1 {
 				t.Errorf("data encrypted for %v was accepted for %+v", from, rs)
@@ -315,9 +298,8 @@ func TestEncryptedRowsCannotBeMoved(t *testing.T) {
 			mustEnable(t, s, registration(account(i), "n1", 0), 5)
 		}
 		q := fmt.Sprintf("UPDATE %[1]s SET options = (SELECT options FROM %[1]s WHERE account = $1) WHERE account = $2", d.table())
-		if _, err := d.handle(t).Exec(q, account(0), account(1)); err != nil {
-			t.Fatal(err)
-		}
+		_, err := d.handle(t).Exec(q, account(0), account(1))
+		require.NoError(t, err)
 		if rs := mustList(t, s, account(1)); len(rs) != 0 || len(corrupt) != 1 {
 			t.Errorf("another account's options were accepted: %+v, reported %v", rs, corrupt)
 		}

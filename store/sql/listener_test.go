@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
@@ -86,9 +89,8 @@ func TestListener(t *testing.T) {
 		t.Error(err)
 	}
 	mustEnable(t, here, r, 5)
-	if _, err := d.handle(t).Exec("SELECT pg_notify($1, 'nonsense')", here.Channel()); err != nil {
-		t.Fatal(err)
-	}
+	_, err := d.handle(t).Exec("SELECT pg_notify($1, 'nonsense')", here.Channel())
+	require.NoError(t, err)
 	mustEnable(t, there, registration("last@example.com", "n1", 0), 5)
 	want(t, heard, "last@example.com")
 
@@ -147,9 +149,7 @@ func TestListenerOfSilentServer(t *testing.T) {
 	}
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer silent.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -161,9 +161,7 @@ func TestListenerOfSilentServer(t *testing.T) {
 	go func() { _ = l.Run(ctx) }()
 	select {
 	case err := <-problems:
-		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Error(err)
-		}
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
 	case <-time.After(20 * time.Second):
 		t.Error("the Listener did not report the silent server")
 	}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestSecondOpenKeepsLocks opens a database twice in one process. If the second
@@ -29,9 +31,7 @@ func TestSecondOpenKeepsLocks(t *testing.T) {
 func countLocks(t *testing.T, file string) (n int) {
 	t.Helper()
 	var stat syscall.Stat_t
-	if err := syscall.Stat(file, &stat); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Stat(file, &stat))
 	descriptors, err := os.ReadDir("/proc/self/fdinfo")
 	if err != nil {
 		t.Skip(err)

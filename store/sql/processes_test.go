@@ -16,6 +16,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -44,16 +47,11 @@ func begin(t *testing.T, cmd *exec.Cmd, env []string) *process {
 	p.Env = env
 	p.Stderr = t.Output()
 	var err error
-	if p.in, err = p.StdinPipe(); err != nil {
-		t.Fatal(err)
-	}
+	p.in, err = p.StdinPipe()
+	require.NoError(t, err)
 	out, err := p.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := p.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, p.Start())
 	t.Cleanup(func() {
 		_ = p.in.Close()
 		_ = p.Process.Kill()
@@ -83,9 +81,7 @@ func runTogether(t *testing.T, d database, role string, n int) (lines []string) 
 		for line := range p.lines {
 			lines = append(lines, line)
 		}
-		if err := p.Wait(); err != nil {
-			t.Errorf("%s: %v", role, err)
-		}
+		assert.NoError(t, p.Wait(), role)
 	}
 	return lines
 }
@@ -246,13 +242,9 @@ func TestKill(t *testing.T) {
 			// The last three confirmed registrations must exist. If an
 			// unconfirmed one exists, the first of them is gone.
 			db, err := d.openHandle(d.where)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			s, err := d.tryOpen(db, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			rs := mustList(t, s, survivor(number, 0).Account)
 			_ = db.Close()
 			slices.SortFunc(rs, func(a, b push.Registration) int { return a.Key.Compare(b.Key) })

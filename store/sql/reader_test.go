@@ -6,6 +6,9 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 )
@@ -30,13 +33,9 @@ func TestReadsAreGrouped(t *testing.T) {
 		db := d.handle(t)
 		db.SetMaxOpenConns(1)
 		s, err := d.tryOpen(db, options)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		conn, err := db.Conn(ctx)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		var callers sync.WaitGroup
 		for n := range 2 * accounts {
 			callers.Go(func() {
@@ -47,9 +46,7 @@ func TestReadsAreGrouped(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		if err := conn.Close(); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, conn.Close())
 		callers.Wait()
 		if n := db.Stats().WaitCount; n > 10 {
 			t.Errorf("%d queries have waited for the connection, want at most 10", n)

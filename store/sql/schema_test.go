@@ -32,10 +32,9 @@ func init() {
 
 func version(t *testing.T, d database, db *sql.DB) (v, rows int) {
 	t.Helper()
-	if err := db.QueryRow("SELECT max(version), count(*) FROM "+d.prefix+"schema").Scan(&v,
-		&rows); err != nil {
-		t.Fatal(err)
-	}
+	err := db.QueryRow("SELECT max(version), count(*) FROM "+d.prefix+"schema").Scan(&v,
+		&rows)
+	require.NoError(t, err)
 	return v, rows
 }
 
@@ -107,15 +106,11 @@ func withStep(t *testing.T, d database, statements string) fs.FS {
 func steps(t *testing.T, d database) fstest.MapFS {
 	t.Helper()
 	names, err := fs.Glob(sqlstore.Migrations, "migrations/"+d.dialect.Name()+"/*.sql")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	files := fstest.MapFS{}
 	for _, name := range names {
 		data, err := fs.ReadFile(sqlstore.Migrations, name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		files[name] = &fstest.MapFile{Data: data}
 	}
 	return files
@@ -131,25 +126,19 @@ func TestUpgradeFromFirst(t *testing.T) {
 			}
 		}
 		db := d.handle(t)
-		if err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, first); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, sqlstore.Migrate(ctx, db, d.dialect, d.prefix, first))
 		_, err := db.Exec(
 			"INSERT INTO "+d.table()+" (account, service, node, options, key_id, client, enabled, errors, refusals, succeeded, disabled, cause) "+
 				"VALUES ($1, 's', 'n', $2, '', 'c', 7, 1, 2, 3, 4, 'gone')", account(0),
 			[]byte(`[{"var":"secret","values":["x"]}]`))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		s := d.open(t, nil)
 		rs := mustList(t, s, account(0))
 		if len(rs) != 1 || rs[0].Wishes != nil || rs[0].Options[0].Values[0] != "x" ||
 			rs[0].Health.Errors != 1 || rs[0].Health.Cause != "gone" {
 			t.Fatalf("registrations after the upgrade: %+v", rs)
 		}
-		if err := s.Keep(ctx, account(0), []byte("state")); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, s.Keep(ctx, account(0), []byte("state")))
 	})
 }
 
@@ -163,18 +152,15 @@ func TestKeepSchema(t *testing.T) {
 			sqlstore.ErrOlderSchema) || !strings.Contains(err.Error(), "pushstore migrate") {
 			t.Errorf("Open without tables: got %v, want ErrOlderSchema", err)
 		}
-		if _, err := db.Exec("SELECT version FROM " + d.prefix + "schema"); err == nil {
-			t.Error("Open with KeepSchema created tables")
-		}
+		_, err := db.Exec("SELECT version FROM " + d.prefix + "schema")
+		assert.Error(t, err, "Open with KeepSchema created tables")
 		first := steps(t, d)
 		for name := range first {
 			if !strings.HasSuffix(name, "/0001.sql") {
 				delete(first, name)
 			}
 		}
-		if err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, first); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, sqlstore.Migrate(ctx, db, d.dialect, d.prefix, first))
 		if _, err := sqlstore.Open(ctx, db, d.dialect, look); !errors.Is(err,
 			sqlstore.ErrOlderSchema) {
 			t.Errorf("Open of older tables: got %v, want ErrOlderSchema", err)
@@ -183,9 +169,8 @@ func TestKeepSchema(t *testing.T) {
 			t.Errorf("Open with KeepSchema changed version 1 to %d", v)
 		}
 		d.open(t, nil)
-		if _, err := sqlstore.Open(ctx, db, d.dialect, look); err != nil {
-			t.Errorf("Open of current tables: %v", err)
-		}
+		_, err = sqlstore.Open(ctx, db, d.dialect, look)
+		assert.NoError(t, err, "Open of current tables")
 	})
 }
 
@@ -249,9 +234,8 @@ func TestOpenTableNameTaken(t *testing.T) {
 			}
 			kind, name, _ := strings.Cut(fmt.Sprintf(table, d.prefix), " ")
 			name, _, _ = strings.Cut(name, " ")
-			if _, err := db.Exec("DROP " + kind + " " + name); err != nil {
-				t.Fatal(err)
-			}
+			_, err = db.Exec("DROP " + kind + " " + name)
+			require.NoError(t, err)
 		}
 		d.open(t, nil)
 	})
@@ -342,9 +326,8 @@ func TestLengthsAreChecked(t *testing.T) {
 	d := newSQLite(t)
 	keeper := d.open(t,
 		&sqlstore.Options{Owner: strings.Repeat("o", sqlstore.MaxKey-len(account(0)))})
-	if err := keeper.Keep(ctx, account(0), []byte("state")); err != nil {
-		t.Errorf("the longest owner that is allowed: %v", err)
-	}
+	err := keeper.Keep(ctx, account(0), []byte("state"))
+	assert.NoError(t, err, "the longest owner that is allowed")
 	if err := keeper.Keep(ctx, account(0)+"m", nil); !errors.Is(err, sqlstore.ErrTooLong) ||
 		!strings.Contains(err.Error(), fmt.Sprint(sqlstore.MaxKey+1, " bytes")) {
 		t.Errorf("an owner that is too long: got %v, want ErrTooLong", err)

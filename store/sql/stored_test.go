@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/store/sql"
@@ -58,9 +60,7 @@ func TestStoredTables(t *testing.T) {
 			}
 			var kept []push.Kept
 			for k, err := range s.Kept(ctx) {
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				kept = append(kept, k)
 			}
 			if want := []push.Kept{kept2()}; !reflect.DeepEqual(kept, want) {
@@ -75,18 +75,12 @@ func (d database) fill(t *testing.T, folder string) {
 	t.Helper()
 	if d.serverOrNil == nil {
 		data, err := os.ReadFile(filepath.Join(folder, "sqlite.db"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(d.where, data, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(d.where, data, 0o600))
 		return
 	}
 	dump, err := os.ReadFile(filepath.Join(folder, "postgres.sql"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var statements strings.Builder
 	for line := range strings.Lines(string(dump)) {
 		// Skip commands for psql and settings of its session.
@@ -95,7 +89,6 @@ func (d database) fill(t *testing.T, folder string) {
 			statements.WriteString(strings.ReplaceAll(line, "push_", d.prefix))
 		}
 	}
-	if _, err := d.handle(t).Exec(statements.String()); err != nil {
-		t.Fatal(err)
-	}
+	_, err = d.handle(t).Exec(statements.String())
+	require.NoError(t, err)
 }

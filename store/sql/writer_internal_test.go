@@ -182,18 +182,15 @@ func TestContextEndsWhileWaiting(t *testing.T) {
 				took > time.Second+maxRetryWait*2 {
 				t.Errorf("%s: %v after %v", name, err, took)
 			}
-			if !errors.Is(err, errLocked) {
-				t.Errorf("%s: the error does not contain the cause: %v", name, err)
-			}
+			assert.ErrorIs(t, err, errLocked, "%s: the error does not contain the cause", name)
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
-		if err := s.write(ctx, "a", func(context.Context, *tx) error {
+		err := s.write(ctx, "a", func(context.Context, *tx) error {
 			t.Error("the change was made")
 			return nil
-		}); !errors.Is(err, context.Canceled) {
-			t.Errorf("write with a canceled context: got %v, want Canceled", err)
-		}
+		})
+		assert.ErrorIs(t, err, context.Canceled, "write with a canceled context")
 		if err := s.retry(ctx, func() error {
 			return context.Canceled
 		}); err == nil || strings.Count(err.Error(), "canceled") != 1 {
@@ -326,9 +323,8 @@ func TestCommitFails(t *testing.T) {
 			}
 			return nil
 		}
-		if err := s.write(context.Background(), "a", nothing); err != nil {
-			t.Errorf("write after a commit that failed because of a lock: %v", err)
-		}
+		err := s.write(context.Background(), "a", nothing)
+		assert.NoError(t, err, "write after a commit that failed because of a lock")
 	})
 }
 
@@ -375,9 +371,7 @@ func TestBatching(t *testing.T) {
 			synctest.Wait()
 			for _, a := range c.accounts {
 				wg.Go(func() {
-					if err := s.write(context.Background(), a, change(a)); err != nil {
-						t.Errorf("%s: %v", name, err)
-					}
+					assert.NoError(t, s.write(context.Background(), a, change(a)), name)
 				})
 				synctest.Wait()
 			}
@@ -421,9 +415,7 @@ func TestAccountsOfOneTransaction(t *testing.T) {
 		var wg sync.WaitGroup
 		write := func(account string) {
 			wg.Go(func() {
-				if err := s.write(context.Background(), account, nothing); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, s.write(context.Background(), account, nothing))
 			})
 			synctest.Wait()
 		}
@@ -445,9 +437,7 @@ func TestAccountsOfOneTransaction(t *testing.T) {
 		s.writer.mu.Unlock()
 		wg.Wait()
 		for _, j := range alone {
-			if err := <-j.result; err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, <-j.result)
 		}
 		if took := time.Since(begin); took != 3*time.Second {
 			t.Errorf("the changes took %v, want 3 s for three transactions", took)
@@ -470,9 +460,7 @@ func TestChangesGatherDuringCommit(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 100 {
 			wg.Go(func() {
-				if err := s.write(context.Background(), fmt.Sprint(i), nothing); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, s.write(context.Background(), fmt.Sprint(i), nothing))
 			})
 			synctest.Wait()
 		}
@@ -494,9 +482,7 @@ func TestBatchSize(t *testing.T) {
 		const n = 2*batchSize + 1
 		for i := range n {
 			wg.Go(func() {
-				if err := s.write(context.Background(), fmt.Sprint(i), nothing); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, s.write(context.Background(), fmt.Sprint(i), nothing))
 			})
 			if i == 0 {
 				synctest.Wait()
@@ -529,18 +515,15 @@ func TestWithdrawnChanges(t *testing.T) {
 					t.Error("a change was made whose caller had left")
 					return nil
 				})
-				if !errors.Is(err, context.DeadlineExceeded) {
-					t.Error(err)
-				}
+				assert.ErrorIs(t, err, context.DeadlineExceeded)
 			})
 		}
 		made := 0
 		for i := range 3 {
 			wg.Go(func() {
-				if err := s.write(context.Background(), fmt.Sprint("patient ", i),
-					func(context.Context, *tx) error { made++; return nil }); err != nil {
-					t.Error(err)
-				}
+				err := s.write(context.Background(), fmt.Sprint("patient ", i),
+					func(context.Context, *tx) error { made++; return nil })
+				assert.NoError(t, err)
 			})
 		}
 		time.Sleep(time.Hour)
@@ -591,28 +574,21 @@ func TestTransactionWithoutCallers(t *testing.T) {
 		if took := time.Since(begin); took != time.Second {
 			t.Errorf("changes behind a transaction without callers took %v, want 1 s", took)
 		}
-		if err := s.write(context.Background(), "a", nothing); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, s.write(context.Background(), "a", nothing))
 	})
 }
 
 func TestContextError(t *testing.T) {
 	late := lateContext{context.Background(), time.Now().Add(-time.Second), nil}
-	if err := contextError(late); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("contextError after the deadline: got %v, want DeadlineExceeded", err)
-	}
+	err := contextError(late)
+	assert.ErrorIs(t, err, context.DeadlineExceeded, "contextError after the deadline")
 	late.err = context.Canceled
-	if err := contextError(late); !errors.Is(err, context.Canceled) {
-		t.Errorf("contextError of a canceled context: got %v, want Canceled", err)
-	}
+	err = contextError(late)
+	assert.ErrorIs(t, err, context.Canceled, "contextError of a canceled context")
 	late.at, late.err = time.Now().Add(time.Hour), nil
-	if err := contextError(late); err != nil {
-		t.Errorf("contextError before the deadline: got %v, want nil", err)
-	}
-	if err := contextError(context.Background()); err != nil {
-		t.Errorf("contextError without a deadline: got %v, want nil", err)
-	}
+	assert.NoError(t, contextError(late), "contextError before the deadline")
+	err = contextError(context.Background())
+	assert.NoError(t, err, "contextError without a deadline")
 }
 
 type lateContext struct {
@@ -670,9 +646,7 @@ func TestContextEndsBetweenRetries(t *testing.T) {
 		u.begin = func(context.Context, int) error { <-hold; return nil }
 		u.mu.Unlock()
 		wg.Go(func() {
-			if err := s.write(context.Background(), "b", nothing); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, s.write(context.Background(), "b", nothing))
 		})
 		time.Sleep(2 * time.Minute)
 		close(hold)

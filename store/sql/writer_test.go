@@ -26,16 +26,13 @@ import (
 func (d database) lock(t *testing.T) (release func()) {
 	t.Helper()
 	tx, err := d.handle(t).Begin()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	statement := "LOCK TABLE " + d.table() + " IN EXCLUSIVE MODE" // others may read
 	if d.dialect == sqlstore.SQLite {
 		statement = "UPDATE " + d.table() + " SET errors = errors"
 	}
-	if _, err := tx.Exec(statement); err != nil {
-		t.Fatal(err)
-	}
+	_, err = tx.Exec(statement)
+	require.NoError(t, err)
 	var once sync.Once
 	release = func() { once.Do(func() { _ = tx.Rollback() }) }
 	t.Cleanup(release)
@@ -137,9 +134,8 @@ func (d database) poison(t *testing.T) {
 		}
 	}
 	for _, q := range statements {
-		if _, err := db.Exec(q); err != nil {
-			t.Fatal(err)
-		}
+		_, err := db.Exec(q)
+		require.NoError(t, err)
 	}
 }
 
@@ -156,9 +152,7 @@ func TestFailedChangeDoesNotAffectOthers(t *testing.T) {
 			}
 			_, err := s.Enable(ctx, registration(account(i), node, 0), 5)
 			if i%10 == 3 {
-				if err == nil || !strings.Contains(err.Error(), "poisoned") {
-					t.Errorf("enable %d: got %v, want the trigger's error", i, err)
-				}
+				assert.ErrorContains(t, err, "poisoned", "enable %d", i)
 			} else if err != nil {
 				t.Errorf("enable %d: %v", i, err)
 			}
@@ -191,9 +185,7 @@ func TestCanceledChangeIsNotMade(t *testing.T) {
 			wg.Go(func() {
 				begin := time.Now()
 				_, err := s.Enable(ctx, registration(account(i), "n1", 0), 5)
-				if !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("enable %d: got %v, want the context's error", i, err)
-				}
+				assert.ErrorIs(t, err, context.DeadlineExceeded, "enable %d", i)
 				if took := time.Since(begin); took > promptly {
 					t.Errorf("enable %d took %v", i, took)
 				}
@@ -222,14 +214,11 @@ func TestLockOfOtherAccount(t *testing.T) {
 		mustEnable(t, s, registration(account(i), "n1", 0), 5)
 	}
 	tx, err := d.handle(t).Begin()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = tx.Rollback() }()
-	if _, err := tx.Exec("UPDATE "+d.table()+" SET errors = 7 WHERE account = $1",
-		account(0)); err != nil {
-		t.Fatal(err)
-	}
+	_, err = tx.Exec("UPDATE "+d.table()+" SET errors = 7 WHERE account = $1",
+		account(0))
+	require.NoError(t, err)
 	var wg sync.WaitGroup
 	for range 50 { // more than the number of connections
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -241,17 +230,14 @@ func TestLockOfOtherAccount(t *testing.T) {
 	time.Sleep(100 * time.Millisecond)
 	begin := time.Now()
 	for range 10 {
-		if err := s.Update(ctx, account(1), registration("", "n1", 0).Key,
-			pushErrors(1)); err != nil {
-			t.Fatal(err)
-		}
+		err := s.Update(ctx, account(1), registration("", "n1", 0).Key,
+			pushErrors(1))
+		require.NoError(t, err)
 	}
 	if took := time.Since(begin); took > promptly {
 		t.Errorf("10 changes of another account took %v", took)
 	}
-	if err := tx.Rollback(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, tx.Rollback())
 	wg.Wait()
 	if rs := mustList(t, s, account(0)); rs[0].Health.Errors != 50 {
 		t.Errorf("%d errors were counted, want 50", rs[0].Health.Errors)
@@ -265,9 +251,7 @@ func (d database) written(t *testing.T, db *sql.DB) (version string) {
 	if d.dialect == sqlstore.Postgres {
 		query = "SELECT coalesce(string_agg(ctid::text || ' ' || xmin::text, ',' ORDER BY account), '') FROM " + d.table()
 	}
-	if err := db.QueryRow(query).Scan(&version); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, db.QueryRow(query).Scan(&version))
 	return version
 }
 
@@ -419,20 +403,14 @@ func TestEnableWithLowerLimit(t *testing.T) {
 func slowStandby(t *testing.T, d database, delay time.Duration) {
 	t.Helper()
 	conn, err := pgconn.Connect(ctx, d.where+"&replication=1&application_name=slow")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	system, err := conn.Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	standby := conn.Frontend()
 	standby.Send(&pgproto3.Query{
 		String: "START_REPLICATION PHYSICAL " + string(system[0].Rows[0][2]),
 	})
-	if err := standby.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, standby.Flush())
 	var confirms sync.WaitGroup
 	var mu sync.Mutex
 	confirm := func(end uint64) {
@@ -472,17 +450,15 @@ func slowStandby(t *testing.T, d database, delay time.Duration) {
 	for _, q := range []string{
 		"ALTER SYSTEM SET synchronous_standby_names = 'slow'", "SELECT pg_reload_conf()",
 	} {
-		if _, err := db.Exec(q); err != nil {
-			t.Fatal(err)
-		}
+		_, err := db.Exec(q)
+		require.NoError(t, err)
 	}
 	for begin := time.Now(); ; time.Sleep(20 * time.Millisecond) {
 		var state string
-		if err := db.QueryRow(
+		err := db.QueryRow(
 			"SELECT sync_state FROM pg_stat_replication WHERE application_name = 'slow'").Scan(
-			&state); err != nil {
-			t.Fatal(err)
-		}
+			&state)
+		require.NoError(t, err)
 		if state == "sync" {
 			return
 		}

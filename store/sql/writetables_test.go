@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/store/sql"
 )
 
@@ -17,36 +19,26 @@ func writeStoredTables(t *testing.T, to string) {
 			d.where = filepath.Join(to, "sqlite.db")
 		}
 		db, err := d.openHandle(d.where)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for i, o := range []sqlstore.Options{{}, {Keys: keyring("k1", "k1")}} {
 			s, err := d.tryOpen(db, &o)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			for _, r := range append(tables1(), tables2()...) {
 				if i == 1 {
 					r.Account = "sealed-" + r.Account
 				}
-				if _, err := s.Enable(ctx, r, 0); err != nil {
-					t.Fatal(err)
-				}
+				_, err := s.Enable(ctx, r, 0)
+				require.NoError(t, err)
 			}
 			k := kept2()
-			if err := s.Keep(ctx, k.Account, k.State); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, s.Keep(ctx, k.Account, k.State))
 		}
-		if err := db.Close(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, db.Close())
 		if d.serverOrNil != nil {
 			dump := exec.Command("pg_dump", "--inserts", "--no-owner", "--no-privileges", "-f",
 				filepath.Join(to, "postgres.sql"), d.where)
-			if out, err := dump.CombinedOutput(); err != nil {
-				t.Fatalf("%v\n%s", err, out)
-			}
+			out, err := dump.CombinedOutput()
+			require.NoError(t, err, "%s", out)
 		}
 	})
 }

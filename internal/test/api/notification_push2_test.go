@@ -760,9 +760,7 @@ func TestPush2EndToEnd(t *testing.T) {
 		router := &Router{Host: "example.com"}
 		router.Send = func(_ context.Context, _ string, stanza []byte) error {
 			var m push2Message
-			if err := xml.Unmarshal(stanza, &m); err != nil {
-				t.Error(err)
-			}
+			assert.NoError(t, xml.Unmarshal(stanza, &m))
 			for _, readable := range []string{"romeo", "light", "secret thread"} {
 				assert.NotContains(t, string(stanza), readable)
 			}

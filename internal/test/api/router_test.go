@@ -740,9 +740,8 @@ func openRouter(t testing.TB, service func([]byte) [][]byte) Publisher {
 	go func() {
 		defer close(read)
 		for stanza := range in {
-			if _, err := r.HandleReply(stanza); err != nil {
-				t.Errorf("%q: %v", stanza, err)
-			}
+			_, err := r.HandleReply(stanza)
+			assert.NoError(t, err, "%q", stanza)
 		}
 	}()
 	t.Cleanup(func() { close(in); <-read })

@@ -31,15 +31,13 @@ func TestMemoryStoreReleasesMemory(t *testing.T) {
 	before := testenv.Heap()
 	const n = 50_000
 	for i := range n {
-		if _, err := s.Enable(ctx, usualRegistration(i, "n"), 0); err != nil {
-			t.Fatal(err)
-		}
+		_, err := s.Enable(ctx, usualRegistration(i, "n"), 0)
+		require.NoError(t, err)
 	}
 	full := testenv.Heap()
 	for i := range n {
-		if _, err := s.Remove(ctx, usualRegistration(i, "").Account, Key{}); err != nil {
-			t.Fatal(err)
-		}
+		_, err := s.Remove(ctx, usualRegistration(i, "").Account, Key{})
+		require.NoError(t, err)
 	}
 	if after := testenv.Heap(); full-after < 8<<20 || after-before > 1<<20 {
 		t.Errorf("%d bytes before, %d with %d registrations, %d after",

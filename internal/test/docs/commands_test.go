@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -23,9 +25,7 @@ type command struct {
 func commands(t *testing.T, page string) (cs []command) {
 	t.Helper()
 	b, err := os.ReadFile(page)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, m := range regexp.MustCompile(
 		"(?m)(?:^|`)(?:[A-Z_]+=\\S+ )*(go (?:run|test|vet|generate|doc) [^`\n#]*)").FindAllStringSubmatch(
 		string(b), -1) {
@@ -53,9 +53,7 @@ func TestCommands(t *testing.T) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	matches := func(pattern string, kinds ...string) bool {
 		first, _, _ := strings.Cut(pattern, "/")
 		re, err := regexp.Compile(first)
@@ -64,9 +62,7 @@ func TestCommands(t *testing.T) {
 		})
 	}
 	pages, err := filepath.Glob("*.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	total := 0
 	for _, page := range append(pages, readmes...) {
 		for _, c := range commands(t, page) {

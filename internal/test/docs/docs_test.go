@@ -13,6 +13,8 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 )
 
@@ -62,9 +64,7 @@ func anchors(page string) map[string]bool {
 // runbook, and works if Prometheus reads the metrics once a minute.
 func TestRunbook(t *testing.T) {
 	b, err := os.ReadFile("../metrics/prometheus/alerts.yml")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	links := regexp.MustCompile(`/main/(\S+\.md)#(\S+)`).FindAllStringSubmatch(string(b), -1)
 	if n := strings.Count(string(b), "- alert:"); n == 0 || n != len(links) {
 		t.Errorf("alerts.yml has %d alerts and %d links to the runbook, want a link for each alert",
@@ -111,14 +111,10 @@ func TestLinks(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, page := range pages {
 		b, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, m := range regexp.MustCompile(
 			`\]\(([^)#\s]*)(?:#([^)\s]+))?[^)]*\)`).FindAllStringSubmatch(string(b), -1) {
 			if strings.Contains(m[1], "://") {
@@ -173,13 +169,9 @@ func TestLinks(t *testing.T) {
 // raise it.
 func TestEventsPage(t *testing.T) {
 	src, err := os.ReadFile("../events_methods.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	page, err := os.ReadFile("events.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	events := regexp.MustCompile(`(?m)^func \((?:\w+ )?(\w+)\) Name\(\)`).FindAllStringSubmatch(
 		string(src), -1)
 	if len(events) < 19 {
@@ -197,9 +189,7 @@ func TestEventsPage(t *testing.T) {
 func TestCodeOnPages(t *testing.T) {
 	read := func(name string) string {
 		text, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return strings.ReplaceAll(string(text), "\t", "")
 	}
 	server := read(here + "events_server_test.go")
@@ -231,9 +221,7 @@ func TestDefaultsOnPages(t *testing.T) {
 			Host: "example.com", Send: func(context.Context, string, []byte) error { return nil },
 		},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer e.Close(t.Context())
 	p := e.Policy()
 	words := map[any]string{
@@ -249,9 +237,7 @@ func TestDefaultsOnPages(t *testing.T) {
 		{"rules.md", "The library keeps trying", []any{p.ExpireUrgent, p.Expire, p.ExpireImportant}},
 	} {
 		b, err := os.ReadFile(c.page)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		// Join the lines of each paragraph. The rows of tables stay apart.
 		joined := regexp.MustCompile(`([^\n])\n([^\n|])`).ReplaceAllString(string(b), "$1 $2")
 		line := regexp.MustCompile(`(?m)^.*` + regexp.QuoteMeta(c.line) + `.*$`).FindString(joined)

@@ -19,6 +19,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
@@ -68,9 +70,7 @@ func TestAgainstProsody(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var trace bytes.Buffer
-			if err := Generate(&trace, seed, o); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, Generate(&trace, seed, o))
 			c, err := compareTrace(trace.Bytes())
 			if err != nil {
 				t.Fatal(explain(trace.Bytes(), err))
@@ -113,13 +113,9 @@ func TestAgainstProsodyDefaultPolicy(t *testing.T) {
 	}
 	for _, seed := range list {
 		var random bytes.Buffer
-		if err := Generate(&random, seed, optionsFor(seed)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, Generate(&random, seed, optionsFor(seed)))
 		c, err := compareUnder(random.Bytes(), func(p trace.Policy) trace.Policy { return p }, true)
-		if err != nil {
-			t.Fatalf("seed %d: %v", seed, err)
-		}
+		require.NoError(t, err, "seed %d", seed)
 		total.add(c)
 	}
 	t.Log(total.String())
@@ -131,9 +127,7 @@ func TestGenerate(t *testing.T) {
 	testenv.Slow(t)
 	o := Options{Events: 20000, Registrations: 8, Clients: true, Services: true, Held: true}
 	var a, b bytes.Buffer
-	if err := errors.Join(Generate(&a, 1, o), Generate(&b, 1, o)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(Generate(&a, 1, o), Generate(&b, 1, o)))
 	if !bytes.Equal(a.Bytes(), b.Bytes()) {
 		t.Error("Generate returned different traces for the same seed")
 	}
@@ -182,23 +176,15 @@ func TestRecording(t *testing.T) {
 	testenv.Slow(t)
 	needProsody(t)
 	trace, err := os.ReadFile("../../../trace/testdata/prosody-0.12.3.jsonl")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	prosody, err := drive(trace, "push_max_errors=3", "push_max_hibernation_timeout=20",
 		"smacks_hibernation_time=8")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	checkObserved(t, trace, prosody)
 	ours, err := replay(trace)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c, err := compare(trace, prosody, ours, false)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var total tally
 	total.add(c)
 	t.Log(total.String())
@@ -272,13 +258,9 @@ func checkObserved(t *testing.T, trace, prosody []byte) {
 		count[push{address{l.User, l.Service, l.Node}, l.Stanza, l.Important}]++
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c := &comparison{prosody: map[int]map[notice]int64{}, classes: map[stanzaOf]string{}}
-	if err := c.readProsody(prosody); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.readProsody(prosody))
 	for _, l := range c.batches {
 		count[push{address{l.User, l.Service, l.Node}, l.Stanza, l.Important}]--
 	}

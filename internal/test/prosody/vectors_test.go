@@ -9,6 +9,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -26,9 +28,7 @@ type scenario struct {
 
 func readVectors(t *testing.T) (list []*scenario) {
 	text, err := os.ReadFile("../../../examples/vectors/vectors.jsonl")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for b := range bytes.Lines(text) {
 		var l struct {
 			line
@@ -40,9 +40,7 @@ func readVectors(t *testing.T) (list []*scenario) {
 				Stanzas       []string
 			}
 		}
-		if err := json.Unmarshal(b, &l); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, json.Unmarshal(b, &l))
 		if l.Type == "config" {
 			list = append(list, &scenario{
 				name: l.Scenario, want: make(map[told]bool), waits: make(map[string]bool),
@@ -115,9 +113,7 @@ func TestVectors(t *testing.T) {
 			}
 			return err
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if !maps.Equal(got, s.want) {
 			t.Errorf("%s: Prosody's module notifies %v, want %v", name, got, s.want)
 		}

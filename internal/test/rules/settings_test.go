@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	. "github.com/xmpp-push/push"
 
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -52,9 +54,7 @@ func dependsOn(t *testing.T, text, setting string) bool {
 	var p Policy
 	for _, line := range policyLine.FindAllString(changed, -1) {
 		for _, other := range strings.Fields(line)[1:] {
-			if err := p.Set(other); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, p.Set(other))
 		}
 	}
 	if p.Validate() != nil { // another setting needs this one
