@@ -23,3 +23,10 @@ func Try(f *os.File) (bool, error) {
 		return false, err
 	}
 }
+
+// Close unlocks and closes a file. Closing alone is not enough, because a child
+// process shares the lock between its fork and its exec (flock(2)).
+func Close(f *os.File) error {
+	_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // the file system may have no locks
+	return f.Close()
+}

@@ -31,3 +31,6 @@ func Try(f *os.File) (bool, error) {
 		return false, err
 	}
 }
+
+// Close unlocks and closes a file.
+func Close(f *os.File) error { return f.Close() }

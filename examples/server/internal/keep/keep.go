@@ -153,7 +153,7 @@ func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err err
 	}
 	defer func() {
 		if err != nil && k.lock != nil {
-			k.lock.Close()
+			filelock.Close(k.lock)
 		}
 	}()
 	source := "file::memory:"
@@ -511,7 +511,7 @@ func (k *Keep) Close() error {
 		err = errors.Join(fmt.Errorf("keep: the last writes are lost: %w", k.lost), err)
 	}
 	if k.lock != nil {
-		err = errors.Join(err, k.lock.Close())
+		err = errors.Join(err, filelock.Close(k.lock))
 	}
 	return err
 }
