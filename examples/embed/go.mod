@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20261231225133-dcbad6f27d91
+require github.com/xmpp-push/push v0.0.0-20270101080652-f633bc398aaf
 
 require (
 	golang.org/x/crypto v0.61.0 // indirect
