@@ -2,7 +2,7 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20270101080652-f633bc398aaf
+require github.com/xmpp-push/push v0.0.0-20270101081236-12bf623e0cbb
 
 require (
 	golang.org/x/crypto v0.61.0 // indirect
