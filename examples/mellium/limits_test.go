@@ -1,13 +1,11 @@
 package main
 
 import (
-	"context"
 	"io"
 	"net"
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -26,8 +24,9 @@ func TestLongHeaderEndsLogin(t *testing.T) {
 	assert.ErrorIs(t, err, io.ErrClosedPipe)
 }
 
-// mellium.Read alone would let an error of this size pass.
+// A mellium.Session alone would let an error of any size pass.
 func TestEachElementIsLimited(t *testing.T) {
+	testenv.Long(t)
 	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := startServer(t)
@@ -36,27 +35,15 @@ func TestEachElementIsLimited(t *testing.T) {
 			e := element.New("", "message", "type", "error")
 			return phone.Send(e.Add(strings.Repeat("a", size)))
 		}
-		require.NoError(t, returnError(2*maxDelivered))
-		require.NoError(t, returnError(2*maxDelivered))
-		assert.Error(t, returnError(2*maxElement))
+		require.NoError(t, returnError(16<<20))
+		require.NoError(t, returnError(16<<20))
+		assert.Error(t, returnError(21<<20))
 	})
 }
 
-// The stanza has 100 kB, and would have 3 MB when it is written.
-func TestGrownStanzaIsNotDelivered(t *testing.T) {
-	testenv.Slow(t)
-	payload := `<x xmlns="` + strings.Repeat("n", 100) + `">` +
-		strings.Repeat("<a/>", 25_000) + `</x>`
-	synctest.Test(t, func(t *testing.T) {
-		s, _ := startServer(t)
-		romeoWrites(t, s, payload)
-		assert.Empty(t, s.offline)
-
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		request := `<iq type="get" id="1" to="juliet@example.com/laptop">` + payload + `</iq>`
-		reply, err := logInPhone(t, s).Ask(ctx, request)
-		require.NoError(t, err)
-		assert.NotNil(t, reply.Find("policy-violation"))
-	})
+// mellium.Read accepts this text, which has 2.5 MB when it is escaped.
+func TestLargeMessageIsStored(t *testing.T) {
+	s, _ := startServer(t)
+	romeoWrites(t, s, "<body>"+strings.Repeat("'", 500_000)+"</body>")
+	assert.NotEmpty(t, s.offline)
 }

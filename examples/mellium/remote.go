@@ -103,7 +103,7 @@ func (s *server) sendRemote(c *mellium.Session, e pushhost.Tokens) error {
 		return err
 	}
 	if size > maxRemote {
-		return refuse(c, e, tooLarge)
+		return refuse(c, e, stanza.Error{Type: stanza.Modify, Condition: stanza.PolicyViolation})
 	}
 	if err := s.via.Load().Send(context.Background(), out.TokenReader()); err != nil {
 		// The component has no stream, which is no reason to end the client's.
@@ -147,7 +147,7 @@ func (s *server) handleRemote(t xmlstream.TokenReadEncoder, start *xml.StartElem
 	if errors.Is(err, stream.NotWellFormed) || errors.Is(err, stream.PolicyViolation) {
 		return nil // one bad stanza must not end the stream that all users share
 	}
-	if ok && st.to.Domain().Equal(s.domain) && isDeliverable(st) {
+	if ok && st.to.Domain().Equal(s.domain) {
 		s.deliver(st)
 	}
 	return err

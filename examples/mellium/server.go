@@ -150,12 +150,11 @@ func (s *server) serve(conn net.Conn) error {
 const (
 	// maxLogin limits all that a client sends until it has logged in.
 	maxLogin = 64 << 10
-	// maxDelivered limits a stanza as the server writes it to a client.
-	maxDelivered = 2 * push.MaxStanzaBytes
-	// maxElement limits each element of a client after the login. A client can
-	// return a stanza in an error (RFC 6120 §8.3.1), and escape it differently.
-	// The stanza's sender must not be able to end the client's stream that way.
-	maxElement = 3 * maxDelivered
+	// maxElement limits each element of a client after the login. A stanza that
+	// mellium.Read accepts can have 16 MiB when it is written, and a client can
+	// return it in an error (RFC 6120 §8.3.1). With a lower limit, the stanza's
+	// sender could end that client's stream.
+	maxElement = 20 << 20
 )
 
 // A limitedConn fails after a number of bytes. mellium.im/xmpp has no such
@@ -289,20 +288,8 @@ func (s *server) handleClient(
 	if !st.to.Domain().Equal(s.domain) {
 		return s.sendRemote(c, st.tokens)
 	}
-	if !isDeliverable(st) {
-		return refuse(c, st.tokens, tooLarge)
-	}
 	s.deliver(st)
 	return nil
-}
-
-// tooLarge is the error for a stanza that the server cannot pass on.
-var tooLarge = stanza.Error{Type: stanza.Modify, Condition: stanza.PolicyViolation}
-
-// isDeliverable reports whether a stanza is small enough for a client.
-func isDeliverable(st routedStanza) bool {
-	size, err := writtenSize(st.tokens)
-	return err == nil && size <= maxDelivered
 }
 
 // setAvailable handles a client's presence, and sends it the offline messages.
