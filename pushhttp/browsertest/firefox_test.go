@@ -82,8 +82,10 @@ func TestFirefox(t *testing.T) {
 
 	missCalls(f, service, romeo)
 
-	// A logout ends the subscription.
 	f.goTo(page)
+	reuseCallIDs(f, romeo)
+
+	// A logout ends the subscription.
 	script[any](f, inPage, `return window.logOut()`)
 	assert.Eventually(t, func() bool { return service.subscriptions() == 0 },
 		patience, 50*time.Millisecond)
@@ -146,6 +148,8 @@ func TestCallsInExamplePage(t *testing.T) {
 	service.release(t, slow)
 	f.awaitText("Missed call")
 	f.awaitBanners()
+
+	reuseCallIDs(f, romeo)
 }
 
 const (
@@ -180,6 +184,28 @@ func missCalls(f *firefox, service *autopush, romeo *peer.Client) {
 	tellJuliet(f.t, romeo, endCall("retract", "c4"))
 	f.awaitBanners(missedCall)
 	f.closeBanners()
+}
+
+// reuseCallIDs checks that a call rings although an earlier call with the same
+// ID has left a banner. A page of the site must be open, to show that banner.
+func reuseCallIDs(f *firefox, romeo *peer.Client) {
+	const showEnd = `const [tag, title, age] = arguments;
+		const data = {type: 'call-end', title, body: 'Missed call', time: Date.now() - age};
+		return navigator.serviceWorker.ready.then(
+			r => r.showNotification(title, {body: data.body, data, tag}))`
+	for id, earlier := range map[string]struct {
+		caller string
+		age    time.Duration
+	}{
+		"other caller": {caller: "tybalt@localhost"},
+		"same caller":  {caller: "romeo@localhost", age: time.Hour},
+	} {
+		script[any](f, inPage, showEnd, id, earlier.caller, earlier.age.Milliseconds())
+		f.awaitBanners(earlier.caller + ": Missed call")
+		tellJuliet(f.t, romeo, propose(id))
+		f.awaitBanners(incomingCall)
+		f.closeBanners()
+	}
 }
 
 const storeHint = `<store xmlns="urn:xmpp:hints"/>`

@@ -4,8 +4,26 @@
 // calls tells an open page that the banner of a call is shown.
 const calls = new BroadcastChannel('calls');
 
+/**
+ * A Summary is a push message, with its time of arrival in milliseconds.
+ * @typedef {{type?: string, title: string, time: number}} Summary
+ */
+
+/**
+ * hasOvertaken reports whether a shown message with a call's ID is the end of
+ * that very call. Callers can use an ID again, and a call is on its way for at
+ * most a minute.
+ * @param {Summary | null} shown
+ * @param {Summary} call
+ * @returns {boolean}
+ */
+function hasOvertaken(shown, call) {
+  if (shown?.type !== 'call-end') return false;
+  return shown.title === call.title && call.time - shown.time < 60_000;
+}
+
 self.addEventListener('push', event => {
-  let m = { title: 'Messages', body: 'New Message!' };
+  let m = { title: 'Messages', body: 'New Message!', time: Date.now() };
   try { m = { ...m, ...event.data.json() }; } catch { /* the message has no content */ }
   const rings = m.type === 'call';
   // Each chat and each call has one notification. The end of a call replaces that of the call.
@@ -17,8 +35,9 @@ self.addEventListener('push', event => {
     // banner frees its place, but replacing it does not (nsXULAlerts.cpp).
     if (rings || m.call) {
       for (const old of await self.registration.getNotifications({ tag })) {
-        // If the end has overtaken its call, show the end again.
-        if (rings && old.data?.type === 'call-end') m = old.data;
+        // Firefox decrypts messages in parallel (PushService.sys.mjs). If the
+        // end has overtaken its call, show the end again.
+        if (rings && hasOvertaken(old.data, m)) m = old.data;
         old.close();
       }
     }
