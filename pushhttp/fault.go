@@ -21,7 +21,8 @@ const (
 	// faultSilent means that the publish may have been sent, but had no answer.
 	faultSilent
 	// faultStray means that the only reply came from another address than the
-	// push service's, and was ignored.
+	// push service's, and was ignored. push.Router and package pushlink do not
+	// report this for Push 2.0.
 	faultStray
 	// faultUnreached means that the publish did not get to the push service.
 	faultUnreached
