@@ -17,7 +17,7 @@ import (
 //
 //   - A session counts as the newest if the State does not know it. It may have
 //     begun while its node was cut off, or have been lost for longer than
-//     timing.Lost.
+//     timing.Lost. So does a session that was resumed on the cut-off node.
 //   - If the session was resumed on another node while its own node counted as
 //     dead, the returning node pulls it back. It then has the state that this
 //     node reports, until the client connects again.
@@ -124,15 +124,23 @@ func (a *account) isSuperseded(l lostSession, rival *push.SessionStatus) bool {
 	if !l.Session.Superseded {
 		return false
 	}
-	if l.Session.Hibernated || l.Claim == 0 { // with zero, its age is unknown
-		return true
+	// A connected session takes the place of a newer one that has ended or is
+	// lost. With the number zero, its age is unknown.
+	return l.Session.Hibernated || l.Claim == 0
+}
+
+// noteResumed makes a session that d has resumed newer than all lost ones. The
+// rules keep its old number if it stands in for one, because it is bound then.
+func (a *account) noteResumed(d *Decided) {
+	ev, ok := d.Event.(push.HibernationEnd)
+	if !ok {
+		return
 	}
-	// A connected session takes the place of a newer one that has ended. But
-	// the newer one may only be lost too.
-	isNewer := func(o lostSession) bool {
-		return o.Session.Bound == l.Session.Bound && o.Claim > l.Claim
+	for _, l := range a.lost {
+		if l.Claim >= a.ClaimNumber(ev.Session.ID) {
+			a.SetClaimNumber(ev.Session.ID, l.Claim+1)
+		}
 	}
-	return slices.ContainsFunc(a.lost, isNewer)
 }
 
 // describe returns the data with which a session can be restored as it is now.
