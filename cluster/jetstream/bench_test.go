@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -59,8 +62,7 @@ func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*Nod
 				cfg.Cluster, cfg.Routes, cfg.Secret = addrs[i], addrs, "s3cret"
 			}
 			srv, err := embedded.Start(cfg)
-			if err != nil {
-				b.Error(err)
+			if !assert.NoError(b, err) {
 				return
 			}
 			running[i] = srv
@@ -69,9 +71,7 @@ func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*Nod
 			nodes[i], err = Join(ctx, Config{
 				Conn: srv.Conn(), Node: cfg.Node, Wait: wait, Push: host,
 			})
-			if err != nil {
-				b.Error(err)
-			}
+			assert.NoError(b, err)
 		})
 	}
 	wg.Wait()
@@ -112,13 +112,10 @@ func live(b *testing.B, t func(i int) taker) {
 			id := push.SessionID{Account: userAccount(i), ID: "s1"}
 			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 			defer cancel()
-			if _, err := t(i).Handle(ctx,
-				push.SessionOpen{Session: id, JID: id.Account + "/phone"}); err != nil {
-				b.Error(err)
-			}
-			if _, err := t(i).Handle(ctx, push.PushEnable{Session: id, Key: phone}); err != nil {
-				b.Error(err)
-			}
+			_, err := t(i).Handle(ctx, push.SessionOpen{Session: id, JID: id.Account + "/phone"})
+			assert.NoError(b, err)
+			_, err = t(i).Handle(ctx, push.PushEnable{Session: id, Key: phone})
+			assert.NoError(b, err)
 		})
 	}
 	wg.Wait()
@@ -152,8 +149,8 @@ func drive(b *testing.B, goroutines int, t func(i int) taker) {
 					return
 				}
 				start := time.Now()
-				if _, err := t(i).Handle(context.Background(), benchEvent(i)); err != nil {
-					b.Error(err)
+				_, err := t(i).Handle(context.Background(), benchEvent(i))
+				if !assert.NoError(b, err) {
 					return
 				}
 				took[g] = append(took[g], time.Since(start))
@@ -177,9 +174,7 @@ func drive(b *testing.B, goroutines int, t func(i int) taker) {
 func BenchmarkEvents(b *testing.B) {
 	b.Run("engine", func(b *testing.B) {
 		e, err := push.New(silent)
-		if err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, err)
 		live(b, func(int) taker { return e })
 		used := testenv.ProcessorTime(b)
 		drive(b, 32, func(int) taker { return e })
@@ -256,19 +251,17 @@ func BenchmarkRinging(b *testing.B) {
 			at := func(i int) taker { return nodes[i%servers] }
 			live(b, at)
 			for i := range benchAccounts {
-				if _, err := at(i).Handle(b.Context(), push.SessionClose{
+				_, err := at(i).Handle(b.Context(), push.SessionClose{
 					Session: push.SessionID{Account: userAccount(i), ID: "s1"},
-				}); err != nil {
-					b.Fatal(err)
-				}
+				})
+				require.NoError(b, err)
 			}
 			// Notify each phone once before, because the first success of a day
 			// is written to the registration.
 			r.begin(b)
 			for i := range benchAccounts {
-				if _, err := at(i).Handle(b.Context(), benchEvent(i)); err != nil {
-					b.Fatal(err)
-				}
+				_, err := at(i).Handle(b.Context(), benchEvent(i))
+				require.NoError(b, err)
 			}
 			r.wait(b, benchAccounts)
 			b.Run("full", func(b *testing.B) {
@@ -296,9 +289,8 @@ func (r *rings) pace(b *testing.B, events, rate int, at func(i int) taker) {
 		time.Sleep(time.Until(r.began.Add(time.Duration(i) * time.Second / time.Duration(rate))))
 		wg.Go(func() {
 			r.raised(userAccount(i % benchAccounts))
-			if _, err := at(i).Handle(context.Background(), benchEvent(i)); err != nil {
-				b.Error(err)
-			}
+			_, err := at(i).Handle(context.Background(), benchEvent(i))
+			assert.NoError(b, err)
 		})
 	}
 	wg.Wait()
@@ -384,16 +376,16 @@ func BenchmarkKept(b *testing.B) {
 		Account: "nobody@example.com", Stanza: push.Stanza{ID: "m1", To: "nobody@example.com"},
 	}
 	for n.Status().Kept == 0 { // a new node does not know yet that the account has no registrations
-		if _, err := n.Handle(b.Context(), ev); err != nil {
-			b.Fatal(err)
-		}
+		_, err := n.Handle(b.Context(), ev)
+		require.NoError(b, err)
 		time.Sleep(50 * time.Millisecond)
 	}
 	before := n.Status()
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := n.Handle(b.Context(), ev); err != nil {
-			b.Fatal(err)
+		_, err := n.Handle(b.Context(), ev)
+		if !assert.NoError(b, err) {
+			return
 		}
 	}
 	if st := n.Status(); st.Accepted != before.Accepted || st.Appends-before.Appends > 64 {

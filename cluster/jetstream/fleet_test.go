@@ -298,9 +298,7 @@ func (f *fleet) start() {
 
 // start starts the process and waits until it has joined.
 func (p *proc) start() {
-	if err := p.tryStart(); err != nil {
-		p.f.t.Errorf("%s did not join: %v", p.cfg.Name, err)
-	}
+	assert.NoError(p.f.t, p.tryStart(), "%s did not join", p.cfg.Name)
 }
 
 // tryStart is like start, but returns the output of a process that does not
@@ -516,7 +514,7 @@ func (f *fleet) must(first int, ev push.Event) handled {
 			return h
 		}
 		if time.Now().After(until) {
-			f.t.Errorf("%s: no node accepted the event: %v", ev.Name(), err)
+			assert.NoError(f.t, err, "%s: no node accepted the event", ev.Name())
 			return h
 		}
 		time.Sleep(20 * time.Millisecond)
@@ -786,9 +784,7 @@ func (f *fleet) rang(list []connected) (twice int) {
 		return n
 	}
 	assert.Eventually(f.t, func() bool { return silent() == 0 }, time.Minute, 50*time.Millisecond)
-	if n := silent(); n > 0 {
-		f.t.Errorf("%d of %d phones were not notified", n, len(list))
-	}
+	assert.Zero(f.t, silent(), "phones of %d that were not notified", len(list))
 	for _, c := range list {
 		twice += max(f.toldOf(c.account)-1, 0)
 	}

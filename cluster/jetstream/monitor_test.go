@@ -70,8 +70,7 @@ func overfill(t *testing.T, conn *nats.Conn) {
 		wg.Go(func() {
 			for i := next.Add(1); i <= events && !t.Failed(); i = next.Add(1) {
 				ev := largeEvent(userAccount(int(i%accounts)), int(i), 20_000)
-				if err := handlePatiently(t, n, ev); err != nil {
-					t.Errorf("event %d: %v", i, err)
+				if !assert.NoError(t, handlePatiently(t, n, ev), "event %d", i) {
 					return
 				}
 				accepted.Add(1)

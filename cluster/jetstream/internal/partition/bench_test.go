@@ -5,6 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 )
 
@@ -64,9 +67,8 @@ func BenchmarkSnapshotMillion(b *testing.B) {
 		wrote := time.Since(start)
 		start = time.Now()
 		for range parts {
-			if _, _, err := New(&push.Policy{}, nil).restore(data); err != nil {
-				b.Fatal(err)
-			}
+			_, _, err := New(&push.Policy{}, nil).restore(data)
+			require.NoError(b, err)
 		}
 		read := time.Since(start)
 		b.ReportMetric(float64(len(data))/each, "bytes/account")
@@ -88,17 +90,15 @@ func BenchmarkFold(b *testing.B) {
 				From: "romeo@example.net/orchard",
 				To:   a, Class: push.ClassImportant,
 			}}}}).AppendBinary(nil)
-		if err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, err)
 		list = append(list, data)
 	}
 	b.ReportAllocs()
 	n, seq := 0, uint64(1000)
 	for b.Loop() {
 		m, err := ReadBatch(list[n%len(list)])
-		if err != nil {
-			b.Fatal(err)
+		if !assert.NoError(b, err) {
+			return
 		}
 		n++
 		seq++
