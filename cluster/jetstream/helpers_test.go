@@ -69,6 +69,15 @@ func restrictedConn(t *testing.T) *nats.Conn {
 	return dial(t, s, nats.InProcessServer(s))
 }
 
+// restrictedConnWith is like restrictedConn, but adds a subject that only the
+// test needs. The argument list is "publish" or "subscribe".
+func restrictedConnWith(t *testing.T, list, subject string) *nats.Conn {
+	t.Helper()
+	s := configured(t, list+": [", fmt.Sprintf("%s: [%q,", list, subject))
+	natstest.FailOnRefusal(t, s)
+	return dial(t, s, nats.InProcessServer(s))
+}
+
 // threeServers starts a cluster of restrictedNATS, with 100 MB for each.
 func threeServers(t *testing.T) (servers []*server.Server) {
 	var routes []*url.URL
@@ -167,7 +176,7 @@ func editStream(t *testing.T, js jetstream.JetStream, name string, change func(*
 }
 
 // newNATS starts an embedded server, and returns its connection. It is for a
-// test that edits streams or listens to JetStream. Others use restrictedConn.
+// test that administers streams. Others use restrictedConn.
 func newNATS(t *testing.T) *nats.Conn {
 	t.Helper()
 	return start(t, embedded.Config{}).Conn()

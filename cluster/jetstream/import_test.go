@@ -86,7 +86,7 @@ func TestUnreadableWishes(t *testing.T) {
 // the nurse escapes the reader several times.
 func TestExportWhileEntriesMove(t *testing.T) {
 	t.Parallel()
-	n := &Node{streams: openStreams(t, newNATS(t), 1)}
+	n := &Node{streams: openStreams(t, restrictedConn(t), 1)}
 	put := func(accounts ...string) {
 		for _, account := range accounts {
 			list := []push.Registration{{Account: account, Key: phone}}
@@ -97,13 +97,13 @@ func TestExportWhileEntriesMove(t *testing.T) {
 	}
 	put(userAccount(0), juliet, nurse)
 	moves := 8
-	n.names.api = "interposed."
-	_, err := n.conn.Subscribe("interposed.>", func(m *nats.Msg) {
+	n.names.api = "push.interposed."
+	_, err := n.conn.Subscribe("push.interposed.>", func(m *nats.Msg) {
 		if moves > 0 {
 			moves--
 			put(juliet, nurse)
 		}
-		subject := strings.Replace(m.Subject, "interposed", "$JS.API", 1)
+		subject := strings.Replace(m.Subject, "push.interposed", "$JS.API", 1)
 		oneEntry := strings.Replace(string(m.Data), fmt.Sprint(entriesBatch), "1", 1)
 		_ = n.conn.PublishRequest(subject, m.Reply, []byte(oneEntry))
 	})

@@ -321,6 +321,14 @@ func configured(t *testing.T, changes ...string) *server.Server {
 	return ownNATS(t, func(o *server.Options) { natstest.Permit(t, o, "README.md", changes...) })
 }
 
+// readmeUser returns the NATS user that README.md configures.
+func readmeUser(t *testing.T) *server.User {
+	t.Helper()
+	var o server.Options
+	natstest.Permit(t, &o, "README.md")
+	return o.Users[0]
+}
+
 // TestPermissions checks that the permissions in README.md are sufficient.
 func TestPermissions(t *testing.T) {
 	testenv.Long(t)
@@ -468,7 +476,13 @@ func TestCredentials(t *testing.T) {
 			accounts, systemID
 		o.TLS, o.TLSConfig = true, &tls.Config{Certificates: []tls.Certificate{cert}}
 	})
-	userToken, err := jwt.NewUserClaims(userID).Encode(account)
+	natstest.FailOnRefusal(t, s)
+	rights := readmeUser(t).Permissions
+	userClaims := jwt.NewUserClaims(userID)
+	userClaims.Pub.Allow = rights.Publish.Allow
+	userClaims.Sub.Allow = rights.Subscribe.Allow
+	userClaims.Resp = &jwt.ResponsePermission{MaxMsgs: rights.Response.MaxMsgs}
+	userToken, err := userClaims.Encode(account)
 	require.NoError(t, err)
 	seed, err := user.Seed()
 	require.NoError(t, err)
@@ -509,15 +523,17 @@ func TestJoinMissingPermission(t *testing.T) {
 
 // refuser is a server.Authentication that can refuse all logins.
 type refuser struct {
+	user    *server.User // of the logins that it accepts
 	refuses atomic.Bool
 	refused atomic.Int32
 }
 
-func (r *refuser) Check(server.ClientAuthentication) bool {
+func (r *refuser) Check(c server.ClientAuthentication) bool {
 	if r.refuses.Load() {
 		r.refused.Add(1)
 		return false
 	}
+	c.RegisterUser(r.user)
 	return true
 }
 
@@ -526,8 +542,9 @@ func (r *refuser) Check(server.ClientAuthentication) bool {
 func TestLoginRefusedBriefly(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	var logins refuser
+	logins := refuser{user: readmeUser(t)}
 	s := ownNATS(t, func(o *server.Options) { o.CustomClientAuthentication = &logins })
+	natstest.FailOnRefusal(t, s)
 	conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	n := join(t, conn, "a", acceptAll)

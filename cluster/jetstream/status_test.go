@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/cluster/jetstream/embedded"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
@@ -108,11 +107,11 @@ func TestNodeDisabled(t *testing.T) {
 func TestStatusRefusing(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	srv := start(t, embedded.Config{})
-	n := join(t, srv.Conn(), "a", acceptAll)
+	srv := restrictedNATS(t, nil)
+	n := join(t, dial(t, srv), "a", acceptAll)
 	handle(t, n, enable(juliet))
 	require.Zero(t, n.Status().Refusing)
-	srv.Close()
+	srv.Shutdown()
 	begun := time.Now()
 	refuse := func() {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
