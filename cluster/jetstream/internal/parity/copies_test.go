@@ -31,24 +31,43 @@ func TestOldCopyReadsNoAnswer(t *testing.T) {
 // it. The answer stays unread.
 func TestWaitingQuestionReadsNoAnswer(t *testing.T) {
 	t.Parallel()
-	for name, veto := range map[string]push.Vetoer{"plain": nil, "veto": stanzaVeto(blockSpammer)} {
-		t.Run(name, func(t *testing.T) {
-			both(t, func(w *world) { overtakeQuestion(w, veto) })
-		})
-	}
-}
-
-func overtakeQuestion(w *world, veto push.Vetoer) {
-	cfg := push.Config{Veto: veto, Policy: push.Policy{MinInterval: -1}}
-	w.start(cfg)
-	n := newThirdNode(w, cfg)
-	w.enable(juliet)
-	question := func(id string) push.Event {
+	inChat := func(id string, isOwn bool) push.Event {
+		if !isOwn {
+			return message(juliet, id)
+		}
 		ev := archived(juliet+"/desk", romeo, id, "<body>Where?</body>")
 		ev.Account = juliet
 		return ev
 	}
-	w.raise(message(juliet, "1"))
+	inRoom := func(id string, isOwn bool) push.Event {
+		from := "verona@rooms.example.net/romeo"
+		if isOwn {
+			from = "verona@rooms.example.net/juliet"
+		}
+		st := archived(from, juliet, id, "<body>juliet is late</body>").Stanza
+		st.Type = push.MessageGroupchat
+		st.Info = &push.ChatInfo{Nick: "juliet"}
+		return push.RoomMessage{Account: juliet, Stanza: st}
+	}
+	t.Run("plain", func(t *testing.T) {
+		both(t, func(w *world) { overtakeQuestion(w, nil, inChat) })
+	})
+	t.Run("veto", func(t *testing.T) {
+		both(t, func(w *world) { overtakeQuestion(w, stanzaVeto(blockSpammer), inChat) })
+	})
+	t.Run("room", func(t *testing.T) {
+		both(t, func(w *world) { overtakeQuestion(w, nil, inRoom) })
+	})
+}
+
+func overtakeQuestion(w *world, veto push.Vetoer, event func(id string, isOwn bool) push.Event) {
+	cfg := push.Config{Veto: veto, Policy: push.Policy{MinInterval: -1}}
+	w.start(cfg)
+	n := newThirdNode(w, cfg)
+	w.enable(juliet)
+	question := func(id string) push.Event { return event(id, true) }
+	answer := func(id string) push.Event { return event(id, false) }
+	w.raise(answer("1"))
 	w.awaitSent(1)
 	n.raise(question("2"))
 	accepted := make(chan error, 1)
@@ -60,13 +79,13 @@ func overtakeQuestion(w *world, veto push.Vetoer) {
 		w.until("the Engine has the question", func() bool {
 			return w.isCluster() || len(accepted) == 1
 		})
-		w.raise(message(juliet, "4"))
+		w.raise(answer("4"))
 		require.Equal(w, 1, w.awaitSent(2)[1].Unread, "a timely question reads the chat")
 		if w.isCluster() {
 			w.pass(10 * time.Second)
 		}
 	})
 	require.NoError(w, <-accepted)
-	w.raise(message(juliet, "5"))
+	w.raise(answer("5"))
 	require.Equal(w, 2, w.awaitSent(3)[2].Unread)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/redact"
 )
 
 // This file keeps an old removal from deleting a newer registration. If a node
@@ -72,18 +73,29 @@ func (s *State) spareNewer(a *account, d *Decided, out *Out) bool {
 	return true
 }
 
-// IsOwnMessage reports whether ev is an ArchiveAdded for a message that the
-// user has sent.
-func IsOwnMessage(ev push.Event) bool {
-	added, ok := ev.(push.ArchiveAdded)
-	return ok && addr.Same(addr.Bare(added.Stanza.From), added.Account)
+// MayBeOwn reports whether ev can report a new message of the user.
+func MayBeOwn(ev push.Event) bool {
+	switch ev := ev.(type) {
+	case push.ArchiveAdded:
+		return mayBeOwnLine(&ev.Stanza) || addr.Same(addr.Bare(ev.Stanza.From), ev.Account)
+	case push.RoomMessage:
+		return mayBeOwnLine(&ev.Stanza)
+	default:
+		return false
+	}
+}
+
+// mayBeOwnLine reports whether st can be her line that a room has sent back.
+func mayBeOwnLine(st *push.Stanza) bool {
+	knowsNick := st.Info != nil && st.Info.Nick != "" && len(st.Info.Nicks) == 0
+	isOthers := knowsNick && st.Info.Nick != addr.Resource(st.From)
+	return st.Type == push.MessageGroupchat && !isOthers
 }
 
 // spareAnswers keeps a late message of the user from reading its chat, because
 // an answer may have overtaken it. A marker still reads up to its target.
 func (d *Decided) spareAnswers() {
-	if ev, ok := d.Event.(push.ArchiveAdded); ok && d.isLate() {
-		ev.Stanza.Automatic = true
-		d.Event = ev
+	if d.isLate() {
+		d.Event = redact.Stanzas(d.Event, func(st *push.Stanza) { st.Automatic = true })
 	}
 }

@@ -31,7 +31,7 @@ type Vetoes struct {
 	Asked []uint64
 	List  []Veto
 	// Requested is when the host has first raised the event. It is set only for
-	// a removal and for the user's own message; see late.go.
+	// a removal and for a message that may be the user's; see late.go.
 	Requested time.Time
 }
 
