@@ -27,6 +27,10 @@ func (s *Session) enqueue(out *outgoing) {
 	s.appendEntry(e)
 	switch {
 	case !s.disconnected && !s.queue.isLate():
+		if st := &out.stanza; st.Content == push.ContentCallEnd && !st.Held && !st.History {
+			s.extra().callEnd = e.message
+			s.account.tickBy(e.sent + callEndTimeout)
+		}
 	case e.message != nil && !e.isResult():
 		s.reportMessage(out.stanza)
 	case out.isJingle:
@@ -158,6 +162,29 @@ func (s *Session) checkQueue(now time.Duration) {
 	if q.size() == 0 {
 		q.free()
 	}
+}
+
+// callEndTimeout replaces Host.AckTimeout for a message that ends a call. If
+// the connection is dead, the device rings until that message is reported.
+const callEndTimeout = time.Second
+
+// checkCallEnd reports the newest end of a call if its acknowledgement is late.
+// The client keeps its time for the other entries.
+func (s *Session) checkCallEnd(now time.Duration) {
+	m := s.peek().callEnd
+	if m == nil {
+		return
+	}
+	entries := s.queue.all()
+	i := s.queue.indexOf(m)
+	if i >= 0 && s.queue.isCounting() && s.queue.dueAt() != 0 {
+		if !s.account.isDue(entries[i].sent+callEndTimeout, now) {
+			return
+		}
+		entries[i].isOld = true
+		s.report(entries[i:i+1], s.ackDelayed, rankCall)
+	}
+	s.extras.callEnd = nil
 }
 
 // receipt is a message that the client has received lately. A cluster needs

@@ -139,6 +139,26 @@ func TestRingingPhoneGetsTheEnd(t *testing.T) {
 	}
 }
 
+// The woken app has connected, and gets a text and the end in its session.
+func TestUnacknowledgedEndIsPushedSoon(t *testing.T) {
+	for acknowledges, want := range map[bool]string{true: "", false: "plain+end"} {
+		inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+			h.phone.Disconnected()
+			h.romeoCalls()
+			h.phone.resume()
+			require.Equal(h, "urgent", h.kinds(5*time.Second))
+			h.from("nurse", "1", hello)
+			h.romeoHangsUp()
+			require.Empty(h, h.kinds(900*time.Millisecond))
+			if acknowledges {
+				h.phone.ackAll()
+			}
+			require.Equal(h, want, h.kinds(time.Second))
+			require.Empty(h, h.kinds(20*time.Second), "the text keeps its AckTimeout")
+		})
+	}
+}
+
 // The call rings only through the session, whose connection then dies.
 func TestCallInTheSessionIsEnded(t *testing.T) {
 	inHousehold(t, push.Config{}, asPlainApp, func(h *household) {

@@ -49,16 +49,6 @@ var limits = map[string]limit{
 		file:  "account_calls.go",
 		words: "An alert hides an end that is tried again",
 	},
-	"rings on: the call's publish has failed, and the session had the call": {
-		story: "plain open busy: call dies hangup",
-		file:  "account_calls.go",
-		words: "an app that rings for the call in its session gets the end late or never",
-	},
-	"rings on: the phone has connected, and that connection is dead": {
-		story: "plain asleep: call login dies hangup",
-		file:  "docs/rules.md",
-		words: "A device that has connected in the meantime gets the end in its session",
-	},
 	"ring: again, after a missing reply": {
 		story: "plain asleep mute: call",
 		file:  "docs/guarantees.md",

@@ -108,6 +108,8 @@ func TestLongerStories(t *testing.T) {
 func TestMendedStories(t *testing.T) {
 	for _, text := range []string{
 		"plain asleep: call hangup laptop-writes minute laptop-writes",
+		"plain asleep: call login dies hangup",
+		"plain open busy: call dies hangup",
 		"plain open holds busy: line laptop-line line noticed",
 		"plain open holds grace: line laptop-line line noticed",
 		"plain open: call hangup noticed romeo",
