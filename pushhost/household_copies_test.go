@@ -119,6 +119,20 @@ func TestPassedOnCopyAlertsIfThePhoneLacksIt(t *testing.T) {
 	}
 }
 
+func TestPassedOnCopyIsSilentAfterARestart(t *testing.T) {
+	inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+		laptop := h.login("laptop")
+		m := h.chat("1", laptop)
+		h.phone.get(m)
+		h.phone.ackAll()
+		h.phone.Disconnected()
+		laptop.Close()
+		h.phone.get(withChild(m, serverDelay))
+		h.restart(h.phone, "phone", false)
+		require.Empty(h, h.kinds(time.Minute))
+	})
+}
+
 // A replaced queue is stored offline, and the new session never gets it.
 func TestReplacedQueueAlertsFromStorage(t *testing.T) {
 	ends := []func(*pushhost.Session){

@@ -127,11 +127,9 @@ func (e *entry) mayBeFromStorage() bool {
 	return isParsed && e.mayAlert && e.message != nil && e.message.id != "" && !e.message.reported
 }
 
-// markPassedOn changes the entry's stanza st if it comes from an ended session.
-// A second copy is no news, and the user's old message reads nothing.
+// markPassedOn keeps the entry's stanza st from reading its chat, if it is the
+// copy of the user's old message from an ended session.
 func (e *entry) markPassedOn(st *push.Stanza) {
-	isSecondCopy := e.message != nil && !e.mayAlert && mayAlert(st) // see entryOfCopy
-	st.History = st.History || isSecondCopy
 	st.Automatic = st.Automatic || e.doubtful && st.Content == push.ContentSent
 }
 
