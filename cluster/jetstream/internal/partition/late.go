@@ -87,9 +87,14 @@ func MayBeOwn(ev push.Event) bool {
 
 // mayBeOwnLine reports whether st can be her line that a room has sent back.
 func mayBeOwnLine(st *push.Stanza) bool {
-	knowsNick := st.Info != nil && st.Info.Nick != "" && len(st.Info.Nicks) == 0
-	isOthers := knowsNick && st.Info.Nick != addr.Resource(st.From)
-	return st.Type == push.MessageGroupchat && !isOthers
+	if st.Type != push.MessageGroupchat {
+		return false
+	}
+	if st.Info == nil || st.Info.Nick == "" {
+		return true
+	}
+	nick := addr.Resource(st.From)
+	return nick == st.Info.Nick || slices.Contains(st.Info.Nicks, nick)
 }
 
 // spareAnswers keeps a late message of the user from reading its chat, because
