@@ -182,7 +182,7 @@ type UnsentError struct {
 	// unkept is the number of further accounts for which the Keeper has failed.
 	unkept int
 	// leftOut is Engine.historiesLeftOut.
-	leftOut int
+	leftOut leftOutHistories
 	// unanswered is the number of publishes without a reply, if there is a
 	// Keeper. The next Engine repeats them.
 	unanswered int
@@ -206,9 +206,13 @@ func (e *UnsentError) Error() string {
 		text += fmt.Sprintf("; the Keeper has failed for %d accounts, "+
 			"whose phones may ring twice or miss an older notification", e.unkept)
 	}
-	if e.leftOut > 0 {
-		text += fmt.Sprintf("; there was no time or room to store %d or more accounts, "+
-			"whose phones may ring twice", e.leftOut)
+	if e.leftOut.overLimit > 0 {
+		text += fmt.Sprintf("; there was no room to store %d or more accounts, "+
+			"whose phones may ring twice", e.leftOut.overLimit)
+	}
+	if e.leftOut.isUnknown {
+		text += fmt.Sprintf("; there was no time to check whether %d or more accounts "+
+			"are stored, so some phones may ring twice", maxHistories+1)
 	}
 	if e.unanswered > 0 {
 		text += fmt.Sprintf("; %d publishes had no reply yet, "+
@@ -411,7 +415,8 @@ func (e *Engine) removeAccounts() error {
 	if e.keeper != nil {
 		lost.unanswered = e.dispatcher.unanswered()
 	}
-	if len(lost.Unsent)+len(lost.Undecided)+lost.unkept+lost.leftOut+lost.unanswered == 0 {
+	mayRingTwice := lost.unkept+lost.unanswered > 0 || lost.leftOut != leftOutHistories{}
+	if len(lost.Unsent)+len(lost.Undecided) == 0 && !mayRingTwice {
 		return nil
 	}
 	slices.SortStableFunc(lost.Unsent, func(a, b Unsent) int {

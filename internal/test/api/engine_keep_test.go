@@ -381,6 +381,32 @@ func TestCloseOfManyWithoutTime(t *testing.T) {
 	})
 }
 
+// Close has stored all histories, and is cancelled while it waits for a reply.
+// Its error must not claim that they are lost.
+func TestCancelledCloseOfMany(t *testing.T) {
+	testenv.Long(t)
+	testenv.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		publish := func(ctx context.Context, n *Notification) error {
+			if n.Account == juliet {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		}
+		store := NewMemoryStore()
+		e := newEngine(t, Config{Publisher: PublisherFunc(publish), Store: store})
+		sleeping(t, e, users(10_100)...)
+		raise(t, e, message("m1"), juliet)
+		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+		defer cancel()
+		time.AfterFunc(5*time.Second, cancel)
+		err := e.Close(ctx)
+		require.ErrorContains(t, err, "1 publishes had no reply")
+		assert.NotContains(t, err.Error(), "to store")
+		assert.Equal(t, 10_101, len(snapshots(t, store)))
+	})
+}
+
 // If the time does not suffice for all histories, the needed ones go first.
 func TestCloseStoresByNeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
