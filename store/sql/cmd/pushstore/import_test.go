@@ -411,6 +411,16 @@ func TestImportOverStored(t *testing.T) {
 	}
 }
 
+// Only for Snikket may a resource replace a client ID with the same text.
+func TestImportKeepsClientID(t *testing.T) {
+	use(t, "push.db")
+	const start = "account,service,node,client,resource,enabled,options\n" +
+		juliet + ",push.example.net,n,"
+	must(t, "import", "-write", write(t, "id.csv", start+"5f0c,,,"))
+	_, err := command(t, "import", "-write", write(t, "resource.csv", start+",5f0c,,"))
+	assert.ErrorContains(t, err, "with other values")
+}
+
 func TestImportOfChangedFile(t *testing.T) {
 	p, err := makePlan(entries(strings.NewReader(sample)))
 	require.NoError(t, err)
