@@ -2,9 +2,13 @@ module github.com/xmpp-push/push/examples/embed
 
 go 1.26.0
 
-require github.com/xmpp-push/push v0.0.0-20270101081236-12bf623e0cbb
+require (
+	github.com/stretchr/testify v1.12.1
+	github.com/xmpp-push/push v0.0.0-20270101081236-12bf623e0cbb
+)
 
 require (
+	go.yaml.in/yaml/v3 v3.0.6 // indirect
 	golang.org/x/crypto v0.61.0 // indirect
 	golang.org/x/net v0.65.0 // indirect
 	golang.org/x/text v0.45.0 // indirect

@@ -13,6 +13,9 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushtest"
 )
@@ -31,13 +34,9 @@ func TestIntegration(t *testing.T) {
 					s.reply(reply)
 				}
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			t.Cleanup(func() {
-				if err := s.push.Close(context.Background()); err != nil {
-					t.Error(err)
-				}
+				assert.NoError(t, s.push.Close(context.Background()))
 			})
 			return &suite{server: s}
 		})
@@ -54,9 +53,8 @@ func TestArguments(t *testing.T) {
 		return
 	}
 	out, err := exec.Command(os.Args[0], "-test.run=^TestArguments$", "extra").CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "takes no arguments") {
-		t.Errorf("the argument was not refused: %v\n%s", err, out)
-	}
+	assert.Error(t, err, "%s", out)
+	assert.Contains(t, string(out), "takes no arguments")
 }
 
 // suite implements pushtest.Server for this server.
