@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // TestGet gets every module and installs every command at HEAD, as if HEAD were
@@ -18,39 +21,28 @@ func TestGet(t *testing.T) {
 		t.Skip("takes a minute")
 	}
 	here, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer os.Chdir(here)
-	if err := changeToTop(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, changeToTop())
 	env, err := cloneAsRemote(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	home := t.TempDir()
 	// Use the existing caches, to save time.
 	for _, cache := range []string{"GOMODCACHE", "GOCACHE"} {
 		dir, err := exec.Command("go", "env", cache).Output()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		env = append(env, cache+"="+strings.TrimSpace(string(dir)))
 	}
 	env = append(env, "HOME="+home, "GOPATH="+filepath.Join(home, "go"), "GOBIN=")
 	ms, err := modules(".")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	do := func(dir string, args ...string) {
 		t.Helper()
 		cmd := exec.Command("go", args...)
 		cmd.Dir, cmd.Env = dir, env
 		began := time.Now()
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("go %s: %v\n%s", strings.Join(args, " "), err, out)
-		}
+		out, err := cmd.CombinedOutput()
+		assert.NoError(t, err, "go %s:\n%s", strings.Join(args, " "), out)
 		t.Logf("%6.1f s  go %s", time.Since(began).Seconds(), strings.Join(args, " "))
 	}
 	var commands []string
@@ -65,9 +57,7 @@ func TestGet(t *testing.T) {
 			`{{if eq .Name "main"}}{{.ImportPath}}{{end}}`, "./...")
 		list.Dir = m.dir
 		out, err := list.Output()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if len(strings.Fields(string(out))) == 0 { // there are no commands; those are built below
 			do(dir, "build", m.path+"/...")
 		}
@@ -79,9 +69,8 @@ func TestGet(t *testing.T) {
 	}
 	for _, c := range commands {
 		do(home, "install", c+"@main")
-		if _, err := os.Stat(filepath.Join(home, "go", "bin", filepath.Base(c))); err != nil {
-			t.Error(err)
-		}
+		_, err := os.Stat(filepath.Join(home, "go", "bin", filepath.Base(c)))
+		assert.NoError(t, err)
 	}
 	if len(commands) < 5 {
 		t.Errorf("found only the commands %q, want at least 5", commands)

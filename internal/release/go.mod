@@ -3,11 +3,13 @@ module github.com/xmpp-push/push/internal/release
 go 1.26.0
 
 require (
+	github.com/stretchr/testify v1.12.1
+	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f
 	golang.org/x/mod v0.44.0
 	golang.org/x/tools v0.54.0
 )
 
 require (
-	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f
+	go.yaml.in/yaml/v3 v3.0.6 // indirect
 	golang.org/x/sync v0.25.0 // indirect
 )

@@ -7,6 +7,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 const version = "v0.99.0"
@@ -19,9 +22,7 @@ func long(t *testing.T) {
 		t.Skip("takes half a minute")
 	}
 	t.Cleanup(func() {
-		if err := removeCached(version); err != nil {
-			t.Error(err)
-		}
+		assert.NoError(t, removeCached(version))
 	})
 }
 
@@ -31,15 +32,9 @@ func TestUseReleasedModules(t *testing.T) {
 	long(t)
 	proxy := t.TempDir()
 	here, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := run(proxy, false, version); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chdir(here); err != nil { // run changes to the root folder
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, run(proxy, false, version))
+	require.NoError(t, os.Chdir(here)) // run changes to the root folder
 	dir := t.TempDir()
 	do := func(args ...string) string {
 		t.Helper()
@@ -47,18 +42,12 @@ func TestUseReleasedModules(t *testing.T) {
 		cmd.Dir = dir
 		cmd.Env = append(Env(proxy), "GOBIN="+filepath.Join(dir, "bin"))
 		out, err := cmd.CombinedOutput()
-		if err != nil {
-			t.Fatalf("%s: %v\n%s", strings.Join(args, " "), err, out)
-		}
+		require.NoError(t, err, "%s:\n%s", strings.Join(args, " "), out)
 		return string(out)
 	}
 	program, err := os.ReadFile("testdata/outsider.go.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, "main.go"), program, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), program, 0o644))
 	do("go", "mod", "init", "example.com/outsider")
 	do("go", "get", "github.com/xmpp-push/push@"+version, "github.com/xmpp-push/push/store/sql@"+
 		version, "github.com/xmpp-push/push/metrics/prometheus@"+version)
@@ -67,9 +56,7 @@ func TestUseReleasedModules(t *testing.T) {
 		t.Errorf("the program printed %s, want \"notified: true\"", out)
 	}
 	gomod, err := os.ReadFile(filepath.Join(dir, "go.mod"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if bytes.Contains(gomod, []byte("replace")) || strings.Count(string(gomod), version) != 3 {
 		t.Errorf("go.mod must require three modules at the new version, without a replace line:\n%s", gomod)
 	}
@@ -83,57 +70,37 @@ func TestUseReleasedModules(t *testing.T) {
 func TestTag(t *testing.T) {
 	long(t)
 	top, err := git("rev-parse", "--show-toplevel")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	copied := t.TempDir()
 	for _, args := range [][]string{
 		{"clone", "-q", "--shared", top, copied},
 		{"-C", copied, "config", "user.name", "release test"},
 		{"-C", copied, "config", "user.email", "release@test.invalid"},
 	} {
-		if _, err := git(args...); err != nil {
-			t.Fatal(err)
-		}
+		_, err := git(args...)
+		require.NoError(t, err)
 	}
 	t.Chdir(copied)
-	if err := run("", true, version); err == nil ||
-		!strings.Contains(err.Error(), "CHANGELOG.md has no section") {
-		t.Fatalf("run without a section in the changelog: error %v, want one about CHANGELOG.md",
-			err)
-	}
+	require.ErrorContains(t, run("", true, version), "CHANGELOG.md has no section")
 	changes, err := os.ReadFile("docs/CHANGELOG.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile("docs/CHANGELOG.md", append(changes, "\n## "+version+"\n"...),
-		0o644); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := git("commit", "-qam", "changelog"); err != nil {
-		t.Fatal(err)
-	}
-	if err := run("", true, version); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	err = os.WriteFile("docs/CHANGELOG.md", append(changes, "\n## "+version+"\n"...),
+		0o644)
+	require.NoError(t, err)
+	_, err = git("commit", "-qam", "changelog")
+	require.NoError(t, err)
+	require.NoError(t, run("", true, version))
 	for _, tag := range []string{version, "store/sql/" + version, "metrics/otel/" + version} {
 		gomod, err := git("show", tag+":store/sql/go.mod")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if strings.Contains(gomod, "replace") ||
 			!strings.Contains(gomod, "github.com/xmpp-push/push "+version) {
 			t.Errorf("store/sql/go.mod at tag %s must require the new version, without a replace line:\n%s",
 				tag, gomod)
 		}
 	}
-	if branch, err := git("show", "HEAD:store/sql/go.mod"); err != nil ||
-		strings.Contains(branch, version) {
-		t.Errorf("run changed store/sql/go.mod on the branch, or git show failed: %v", err)
-	}
-	if err := run("", true, version); err == nil ||
-		!strings.Contains(err.Error(), "there already") {
-		t.Errorf("run with an existing version: error %v, want one that contains \"there already\"",
-			err)
-	}
+	branch, err := git("show", "HEAD:store/sql/go.mod")
+	assert.NoError(t, err)
+	assert.NotContains(t, branch, version, "run changed store/sql/go.mod on the branch")
+	assert.ErrorContains(t, run("", true, version), "there already")
 }

@@ -4,9 +4,11 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
 	"testing"
 	"testing/fstest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // TestWorkspaceSums checks that go.work.sum gets the checksum of a module that
@@ -24,20 +26,15 @@ func TestWorkspaceSums(t *testing.T) {
 		files[name] = &fstest.MapFile{Data: []byte(text)}
 	}
 	dir := t.TempDir()
-	if err := os.CopyFS(dir, files); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.CopyFS(dir, files))
 	t.Chdir(dir)
 	t.Setenv("GOWORK", filepath.Join(dir, "go.work"))
 	t.Setenv("GOPROXY", "file://"+path.Join("/", filepath.ToSlash(dir), "proxy"))
 	t.Setenv("GOSUMDB", "off")
 	t.Setenv("GOMODCACHE", t.TempDir())
 
-	if err := updateWorkspace(nil); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, updateWorkspace(nil))
 	sums, err := os.ReadFile("go.work.sum")
-	if err != nil || !strings.Contains(string(sums), unused) {
-		t.Errorf("go.work.sum is %q, error %v; want a line for %s", sums, err, unused)
-	}
+	assert.NoError(t, err)
+	assert.Contains(t, string(sums), unused, "go.work.sum")
 }

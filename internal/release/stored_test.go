@@ -5,6 +5,9 @@ import (
 	"os/exec"
 	"regexp"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // TestKeep runs the function keep of .ci/stored in a repository with one
@@ -14,9 +17,7 @@ func TestKeep(t *testing.T) {
 		t.Skip("starts git many times")
 	}
 	script, err := os.ReadFile("../../.ci/stored")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	keep := regexp.MustCompile(`(?ms)^keep\(\) \{$.*?^\}\n`).Find(script)
 	const setUp = `
 		commit() { git add -A; git -c user.name=A -c user.email=a@example.com commit -qm m; }
@@ -41,11 +42,13 @@ func TestKeep(t *testing.T) {
 			cmd.Env = []string{"PATH=" + os.Getenv("PATH")} // without the user's settings of git
 			return cmd.CombinedOutput()
 		}
-		if out, err := bash(setUp + c.changes); err != nil {
-			t.Fatalf("%s: %v\n%s", c.changes, err, out)
-		}
-		if out, err := bash(string(keep) + "keep sample"); (err == nil) != c.isKept {
-			t.Errorf("%s: got error %v, want success: %v\n%s", c.changes, err, c.isKept, out)
+		out, err := bash(setUp + c.changes)
+		require.NoError(t, err, "%s:\n%s", c.changes, out)
+		out, err = bash(string(keep) + "keep sample")
+		if c.isKept {
+			assert.NoError(t, err, "%s:\n%s", c.changes, out)
+		} else {
+			assert.Error(t, err, "%s:\n%s", c.changes, out)
 		}
 	}
 }

@@ -7,19 +7,17 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // loadSource returns the internal package p with the given source.
 func loadSource(t *testing.T, source string) map[string]*types.Package {
 	const path = internalPrefix + "p"
 	file, err := parser.ParseFile(files, "p.go", source, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	p, err := new(types.Config).Check(path, files, []*ast.File{file}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return map[string]*types.Package{path: p}
 }
 
