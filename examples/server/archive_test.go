@@ -198,9 +198,9 @@ func FuzzParseFilter(f *testing.F) {
 		if !ok {
 			return
 		}
-		if n, err := juliet.aggregate("count(*)", filter); n != 0 || err != nil {
-			t.Errorf("the filter %v selects %d messages, with the error %v", filter, n, err)
-		}
+		n, err := juliet.aggregate("count(*)", filter)
+		assert.NoError(t, err, "the filter %v", filter)
+		assert.Zero(t, n, "the filter %v", filter)
 	})
 }
 
@@ -337,9 +337,9 @@ func TestNamespaceBomb(t *testing.T) {
 		romeo := w.connect("romeo", "r")
 		romeo.Chat("juliet@localhost", "before")
 		go romeo.Raw([]byte(bomb))
-		if _, err := romeo.Receive(w.ctx(), withID("never")); err == nil || w.rows("1") != 2 {
-			t.Error("the message was accepted")
-		}
+		_, err := romeo.Receive(w.ctx(), withID("never"))
+		assert.Error(t, err, "the message was accepted")
+		assert.Equal(t, 2, w.rows("1"), "the message was accepted")
 
 		// Half as many elements still exceed what a stream can hold.
 		el, err := element.Parse([]byte(strings.Replace(bomb, "<p:a/>", "", 4500)))

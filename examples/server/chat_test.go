@@ -362,10 +362,9 @@ type profanity struct {
 func startProfanity(c *chat, user string) *profanity {
 	p := &profanity{chat: c, home: filepath.Join(c.dir, user), other: partner(user)}
 	c.ok(os.Mkdir(p.home, 0o700))
-	if out, err := p.tmux("-f", os.DevNull, "new-session", "-d", "-x", "250", "-y", "150",
-		"profanity"); err != nil {
-		c.t.Fatal(out, err)
-	}
+	out, err := p.tmux("-f", os.DevNull, "new-session", "-d", "-x", "250", "-y", "150",
+		"profanity")
+	require.NoError(c.t, err, out)
 	c.t.Cleanup(func() {
 		if c.t.Failed() {
 			log, _ := os.ReadFile(p.home + "/.local/share/profanity/logs/profanity.log")

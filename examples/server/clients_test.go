@@ -304,25 +304,23 @@ func TestClients(t *testing.T) {
 			published := func(what string) {
 				t.Helper()
 				p, err := service.Next(ctx)
-				if err != nil || p.Node != "n1" || p.Secret != "s3" || !p.Alert ||
-					p.From != "localhost" {
-					t.Fatalf("%s: published %+v, %v", what, p, err)
-				}
+				require.NoError(t, err, what)
+				require.Equal(t, "n1", p.Node, what)
+				require.Equal(t, "s3", p.Secret, what)
+				require.True(t, p.Alert, what)
+				require.Equal(t, "localhost", p.From, what)
 			}
 			quiet := func(what string) {
 				t.Helper()
 				ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 				defer cancel()
-				if p, err := service.Next(ctx); err == nil {
-					t.Errorf("%s: published %+v", what, p)
-				}
+				p, err := service.Next(ctx)
+				assert.Error(t, err, "%s: published %+v", what, p)
 			}
 			gone := func() {
 				t.Helper()
 				for len(s.accountNamed("juliet").sessionJIDs()) > 0 {
-					if ctx.Err() != nil {
-						t.Fatal("the client's session did not end")
-					}
+					require.NoError(t, ctx.Err(), "the client's session did not end")
 					time.Sleep(5 * time.Millisecond)
 				}
 			}
@@ -341,9 +339,7 @@ func TestClients(t *testing.T) {
 					if waiting == 0 {
 						return
 					}
-					if ctx.Err() != nil {
-						t.Fatalf("%d stanzas are not acknowledged", waiting)
-					}
+					require.NoError(t, ctx.Err(), "%d stanzas are not acknowledged", waiting)
 					time.Sleep(5 * time.Millisecond)
 				}
 			}

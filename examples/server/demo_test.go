@@ -149,9 +149,7 @@ func TestDemoReplays(t *testing.T) {
 			}
 		})
 		replay.Observe(told(&again))
-		if err := replay.Run(trace.NewReader(strings.NewReader(recording))); err != io.EOF {
-			t.Fatal(err)
-		}
+		require.Same(t, io.EOF, replay.Run(trace.NewReader(strings.NewReader(recording))))
 		if len(live) < 20 || !slices.Equal(live, again) {
 			t.Errorf("live:\n%s\n\n%s:\n%s", strings.Join(live, "\n"), what,
 				strings.Join(again, "\n"))
@@ -193,10 +191,9 @@ func TestAfterDemo(t *testing.T) {
 	require.NoError(t, err)
 	out.waitFor(t, `PUBLISH +(juliet) +to push\.localhost: important`)
 	out.waitFor(t, `(juliet)'s phone +RINGS`)
-	if _, err := romeo.Request(ctx, "get", "push.localhost",
-		element.New(nsDiscoInfo, "query")); err != nil {
-		t.Error("the push service does not describe itself:", err)
-	}
+	_, err = romeo.Request(ctx, "get", "push.localhost",
+		element.New(nsDiscoInfo, "query"))
+	assert.NoError(t, err, "the push service does not describe itself")
 	// Clients report with a marker or a chat state that the user has read a
 	// chat.
 	for _, c := range [][3]string{

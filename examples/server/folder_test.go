@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/internal/element"
@@ -110,8 +111,10 @@ func checkStoredFolders(t *testing.T, from string) {
 			ok(t, err)
 			_, err = romeo.Chat("juliet@localhost", "what light")
 			ok(t, err)
-			if n, err := service.Next(ctx); err != nil || n.Node != "n1" || n.Secret != "s3" {
-				t.Errorf("published %+v, %v", n, err)
+			n, err := service.Next(ctx)
+			if assert.NoError(t, err) {
+				assert.Equal(t, "n1", n.Node)
+				assert.Equal(t, "s3", n.Secret)
 			}
 
 			texts := []string{
@@ -147,9 +150,8 @@ func checkStoredFolders(t *testing.T, from string) {
 // TestStoredRecordings replays the recordings of these servers.
 func TestStoredRecordings(t *testing.T) {
 	files, err := filepath.Glob("testdata/stored*/*.jsonl")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("Glob: got recordings %q, error %v", files, err)
-	}
+	require.NoError(t, err)
+	require.NotEmpty(t, files, "recordings")
 	for _, name := range files {
 		f, err := os.Open(name)
 		require.NoError(t, err)
@@ -163,9 +165,7 @@ func TestStoredRecordings(t *testing.T) {
 				notified++
 			}
 		})
-		if err := replay.Run(trace.NewReader(f)); err != io.EOF {
-			t.Error(err)
-		}
+		assert.Same(t, io.EOF, replay.Run(trace.NewReader(f)))
 		if notified != 3 {
 			t.Errorf("%s: juliet's phone was notified %d times, want 3", name, notified)
 		}

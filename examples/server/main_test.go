@@ -123,13 +123,12 @@ func TestRecordKeepsOlder(t *testing.T) {
 		require.NoError(t, r.Close())
 	}
 	kept, err := filepath.Glob(o.record + ".*")
-	if err != nil || len(kept) != 3 {
-		t.Fatalf("kept recordings %v, error %v, want 3 recordings", kept, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, kept, 3, "recordings")
 	for i, name := range kept {
-		if b, err := os.ReadFile(name); err != nil || string(b) != string(byte('0'+i)) {
-			t.Errorf("%s has %q, %v", name, b, err)
-		}
+		b, err := os.ReadFile(name)
+		assert.NoError(t, err)
+		assert.Equal(t, string(byte('0'+i)), string(b), name)
 	}
 }
 
@@ -199,16 +198,14 @@ func TestGuide(t *testing.T) {
 		t.Helper()
 		source, binary := filepath.Join(dir, "main.go"), filepath.Join(dir, "guide")
 		require.NoError(t, os.WriteFile(source, []byte(program), 0o600))
-		if out, err := exec.Command("go", "build", "-o", binary,
-			source).CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s\n%s", err, out, program)
-		}
+		out, err := exec.Command("go", "build", "-o", binary,
+			source).CombinedOutput()
+		require.NoError(t, err, "%s\n%s", out, program)
 		cmd := exec.Command(binary)
 		cmd.Dir = dir
-		if out, err := cmd.CombinedOutput(); err != nil ||
-			strings.Count(string(out), "ring: <iq") != 1 {
-			t.Fatalf("the phone did not ring once: %v\n%s", err, out)
-		}
+		out, err = cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Equal(t, 1, strings.Count(string(out), "ring: <iq"), "rings in:\n%s", out)
 	}
 	rings()
 

@@ -431,10 +431,9 @@ func TestPrivateXML(t *testing.T) {
 			query("storage:bookmarks", "old"), query("storage:rosternotes", "note"),
 			query("storage:bookmarks", "new"),
 		} {
-			if reply, err := juliet.Request(w.ctx(), "set", "", q); err != nil ||
-				reply.First() != nil {
-				t.Fatal(reply, err)
-			}
+			reply, err := juliet.Request(w.ctx(), "set", "", q)
+			require.NoError(t, err)
+			require.Nil(t, reply.First())
 		}
 		expect(juliet, "storage:bookmarks", "new")
 		expect(w.connect("juliet", "laptop"), "storage:rosternotes", "note")
@@ -456,8 +455,8 @@ func TestPrivateXML(t *testing.T) {
 		_, err := juliet.Request(w.ctx(), "set", "", several)
 		w.ok(err)
 		reply, err := juliet.Request(w.ctx(), "get", "", query("a").Add(element.New("b", "other")))
-		if err != nil || reply.First().String() != several.String() {
-			t.Errorf("got %s, %v; want %s", reply, err, several)
+		if assert.NoError(t, err) {
+			assert.Equal(t, several.String(), reply.First().String())
 		}
 		for i := range maxPrivate {
 			several.Add(element.New("c", fmt.Sprint("x", i)))

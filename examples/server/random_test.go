@@ -88,8 +88,7 @@ func TestCrowd(t *testing.T) {
 					Domain: "localhost", User: "s" + strconv.Itoa(i), Password: "pw", Resource: "r",
 					Resumable: true,
 				})
-				if err != nil {
-					t.Error(err)
+				if !assert.NoError(t, err) {
 					return
 				}
 				time.Sleep(time.Second)
@@ -182,8 +181,7 @@ func (c *crowdClient) connect() *peer.Client {
 	c.life++
 	c.mu.Unlock()
 	p, err := peer.Connect(c.dial(), c.login)
-	if err != nil {
-		c.t.Error(err)
+	if !assert.NoError(c.t, err) {
 		return nil
 	}
 	p.Available()

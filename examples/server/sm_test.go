@@ -218,11 +218,10 @@ func TestConflict(t *testing.T) {
 		second := w.connect("juliet", "phone")
 		w.ok(second.Body(w.ctx(), "one"))
 		w.ok(first.Body(w.ctx(), "one"))
-		if _, err := first.Receive(w.ctx(), func(*element.Element) bool {
+		_, err := first.Receive(w.ctx(), func(*element.Element) bool {
 			return false
-		}); err != peer.ErrGone {
-			t.Errorf("the first session: got %v, want ErrGone", err)
-		}
+		})
+		assert.Same(t, peer.ErrGone, err, "the first session")
 		if got := w.srv.accountNamed("juliet").sessionJIDs(); !slices.Equal(got, []string{"juliet@localhost/phone"}) {
 			t.Errorf("sessions %q, want only the phone", got)
 		}

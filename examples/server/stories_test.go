@@ -203,10 +203,8 @@ var wireStories = []wireStory{
 		for _, jid := range []string{"", c.JID} {
 			_, err := c.Request(s.ctx, "set", "",
 				element.New("urn:xmpp:push:0", "enable", "jid", jid, "node", s.node("n1")))
-			if err == nil || !strings.Contains(err.Error(), "bad-request") ||
-				!strings.Contains(err.Error(), "modify") {
-				s.t.Errorf("enable with jid %q: %v", jid, err)
-			}
+			assert.ErrorContains(s.t, err, "bad-request", "enable with jid %q", jid)
+			assert.ErrorContains(s.t, err, "modify", "enable with jid %q", jid)
 		}
 		c.Close()
 		s.chat("one")
@@ -527,9 +525,7 @@ func TestStoriesOnProsody(t *testing.T) {
 		return conn
 	}
 	svc, err := peer.ConnectService(dial(p.Components), pushDomain, "secret")
-	if err != nil {
-		t.Fatal(err, p.Log())
-	}
+	require.NoError(t, err, p.Log())
 	b := newBoard(svc)
 	for _, st := range wireStories {
 		t.Run(st.name, func(t *testing.T) {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -135,9 +134,10 @@ func FuzzParseCertificate(f *testing.F) {
 	f.Add([]byte(c.cert), []byte(c.key))
 	f.Add(c.Raw, []byte("-----BEGIN X-----"))
 	f.Fuzz(func(t *testing.T, a, b []byte) {
-		if pair, err := parseCertificate([][]byte{a, b}); err == nil &&
-			!bytes.Equal(pair.Leaf.Raw, pair.Certificate[0]) {
-			t.Error("the chain does not begin with the server's certificate")
+		pair, err := parseCertificate([][]byte{a, b})
+		if err == nil {
+			assert.Equal(t, pair.Leaf.Raw, pair.Certificate[0],
+				"the chain does not begin with the server's certificate")
 		}
 	})
 }
@@ -209,9 +209,9 @@ func TestSelfSigned(t *testing.T) {
 	assert.True(t, leaf.Equal(leaves[1]), "the certificate is new after a restart")
 	assert.True(t, slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageServerAuth))
 	assert.Less(t, leaf.NotAfter.Sub(leaf.NotBefore), 825*24*time.Hour)
-	if st, err := os.Stat(file); err != nil ||
-		st.Mode().Perm() != 0o600 && os.PathSeparator == '/' {
-		t.Error(st.Mode(), err)
+	st, err := os.Stat(file)
+	if assert.NoError(t, err) && os.PathSeparator == '/' {
+		assert.Equal(t, os.FileMode(0o600), st.Mode().Perm())
 	}
 }
 

@@ -17,6 +17,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
@@ -614,9 +616,8 @@ func TestPush2(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(w.ctx(), time.Hour)
 		defer cancel()
-		if m, err := w.svc.Message(ctx); err == nil {
-			t.Errorf("the notification was sent again after an error of type cancel: %s", m)
-		}
+		m, err = w.svc.Message(ctx)
+		assert.Error(t, err, "the notification was sent again after an error of type cancel: %s", m)
 	})
 }
 

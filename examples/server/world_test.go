@@ -178,9 +178,7 @@ func (w *world) published(after time.Duration, want ...string) {
 func (w *world) refused(c *peer.Client, to string, payload *element.Element, want string) {
 	w.t.Helper()
 	_, err := c.Request(w.ctx(), "get", to, payload)
-	if err == nil || !strings.Contains(err.Error(), "<"+want) {
-		w.t.Errorf("an IQ to %s: %v, want %s", to, err, want)
-	}
+	assert.ErrorContains(w.t, err, "<"+want, "an IQ to %s", to)
 }
 
 // nothing checks that a client receives nothing for a while, except stanzas for
@@ -189,9 +187,8 @@ func (w *world) nothing(c *peer.Client, what string, ok func(*element.Element) b
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx(), time.Minute)
 	defer cancel()
-	if e, err := c.Receive(ctx, ok); err == nil {
-		w.t.Errorf("%s: %s", what, e)
-	}
+	e, err := c.Receive(ctx, ok)
+	assert.Error(w.t, err, "%s: %s", what, e)
 }
 
 // skipHeavy skips a test with -short, and with -race. It is for tests that fill
@@ -255,8 +252,9 @@ func startCommand(t testing.TB, cmd *exec.Cmd, dir string, args ...string) *proc
 func (p *process) end(s syscall.Signal) {
 	p.t.Helper()
 	p.cmd.Process.Signal(s)
-	if err := p.cmd.Wait(); err != nil && s != syscall.SIGKILL {
-		p.t.Error(err)
+	err := p.cmd.Wait()
+	if s != syscall.SIGKILL {
+		assert.NoError(p.t, err)
 	}
 }
 
@@ -335,10 +333,8 @@ func archive(t testing.TB, c *peer.Client) (texts []string) {
 // this error.
 func (w *world) refusedSet(c *peer.Client, payload *element.Element, want string) {
 	w.t.Helper()
-	if _, err := c.Request(w.ctx(), "set", "", payload); err == nil ||
-		!strings.Contains(err.Error(), "<"+want) {
-		w.t.Errorf("answered %v, want %s", err, want)
-	}
+	_, err := c.Request(w.ctx(), "set", "", payload)
+	assert.ErrorContains(w.t, err, "<"+want)
 }
 
 // befriend makes two users contacts of each other.
@@ -394,9 +390,7 @@ func TestBubbleFails(t *testing.T) {
 	cmd.Env = append(os.Environ(), "PUSH_TEST_FAIL=1")
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
-	if !errors.As(err, &exit) {
-		t.Fatalf("the test did not fail: %v\n%s", err, out)
-	}
+	require.ErrorAs(t, err, &exit, "the test did not fail:\n%s", out)
 	for _, want := range []string{
 		"on purpose", "--- FAIL: TestBubbleFails", "--- PASS: TestRouting",
 	} {
