@@ -4,8 +4,9 @@ import (
 	"flag"
 	"os"
 	"os/exec"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
 )
 
 func Example() {
@@ -22,7 +23,6 @@ func TestArguments(t *testing.T) {
 		return
 	}
 	out, err := exec.Command(os.Args[0], "-test.run=^TestArguments$", "extra").CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "takes no arguments") {
-		t.Errorf("the argument was not refused: %v\n%s", err, out)
-	}
+	assert.Error(t, err, "%s", out)
+	assert.Contains(t, string(out), "takes no arguments")
 }

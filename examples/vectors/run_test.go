@@ -1,11 +1,13 @@
 package vectors
 
 import (
-	"errors"
 	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -21,10 +23,11 @@ func TestPython(t *testing.T) {
 	}
 	out, err := exec.Command("python3", "run.py", "vectors.jsonl").CombinedOutput()
 	var failed *exec.ExitError // the program does not implement all rules
-	if err != nil && (!errors.As(err, &failed) || failed.ExitCode() != 1) ||
-		!regexp.MustCompile(`\n\d+ of \d+ scenarios pass\n$`).Match(out) {
-		t.Fatalf("%v\n%s", err, out)
+	if err != nil {
+		require.ErrorAs(t, err, &failed, "%s", out)
+		require.Equal(t, 1, failed.ExitCode(), "%s", out)
 	}
+	require.Regexp(t, `\n\d+ of \d+ scenarios pass\n$`, string(out))
 	for _, basic := range strings.Fields("r01-bind r02-ack-delayed r03-hibernation r04-queued r06-archived r07-offline r08-groupchat r09-call r10-ping r12-unbinds") {
 		if !strings.Contains(string(out), "ok   "+basic+"\n") {
 			t.Errorf("%s: %s", basic, regexp.MustCompile("FAIL "+basic+".*").Find(out))
@@ -39,8 +42,7 @@ func TestPython(t *testing.T) {
 		"run.py vectors.jsonl r01-bind typo": "no such scenario: typo",
 	} {
 		out, err := exec.Command("python3", strings.Fields(args)...).CombinedOutput()
-		if err == nil || !strings.Contains(string(out), want) {
-			t.Errorf("%s: got %v and %q, want an error with %q", args, err, out, want)
-		}
+		assert.Error(t, err, args)
+		assert.Contains(t, string(out), want, args)
 	}
 }
