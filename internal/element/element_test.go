@@ -2,7 +2,6 @@ package element
 
 import (
 	"encoding/xml"
-	"errors"
 	"fmt"
 	"io"
 	"runtime"
@@ -24,9 +23,8 @@ func TestNamespaces(t *testing.T) {
 		r := NewReader(strings.NewReader(`<?xml version="1.0"?><stream:stream xmlns="` + ns +
 			`" xmlns:stream="` + NSStream + `" to="c">` + inner + ` </stream:stream>`))
 		head, err := r.Header()
-		if err != nil || head.Get("to") != "c" {
-			t.Fatal(head, err)
-		}
+		require.NoError(t, err)
+		require.Equal(t, "c", head.Get("to"))
 		e, err := r.Next()
 		require.NoError(t, err)
 		if got := e.String(); got != want {
@@ -49,8 +47,8 @@ func TestLineEnds(t *testing.T) {
 	const want = "<a b='1&#xD;&#xA;2&#xA;3&#x9;4'>1\n2\n3\n4\t5&#xD;\n6\n</a>"
 	for _, in := range []string{in, want} {
 		e, err := NewReader(&slowly{[]byte(in)}).Next()
-		if err != nil || e.String() != want {
-			t.Errorf("%q became %q, %v", in, e, err)
+		if assert.NoError(t, err, "%q", in) {
+			assert.Equal(t, want, e.String(), "%q", in)
 		}
 	}
 }
@@ -70,10 +68,8 @@ func TestGrowth(t *testing.T) {
 		"apostrophes":             "<a>" + strings.Repeat("'", 250_000) + "</a>",
 	} {
 		before := allocated()
-		e, err := NewReader(strings.NewReader(in)).Next()
-		if !errors.Is(err, ErrTooMuch) {
-			t.Errorf("%s: accepted with %d bytes, %v", what, e.Size(), err)
-		}
+		_, err := NewReader(strings.NewReader(in)).Next()
+		assert.ErrorIs(t, err, ErrTooMuch, what)
 		if took := allocated() - before; took > 16*maxBytes {
 			t.Errorf("%s: %d bytes were allocated", what, took)
 		}
@@ -131,13 +127,12 @@ func TestAfterLargeElement(t *testing.T) {
 	for _, want := range []xml.Name{
 		{Local: "a"}, {Space: "urn:x", Local: "c"}, {Space: NSStream, Local: "error"},
 	} {
-		if e, err := r.Next(); err != nil || e.Name != want {
-			t.Fatalf("got %v, %v, want %v", e, err, want)
-		}
+		e, err := r.Next()
+		require.NoError(t, err)
+		require.Equal(t, want, e.Name)
 	}
-	if _, err := r.Next(); err != ErrClosed {
-		t.Errorf("got %v, want ErrClosed", err)
-	}
+	_, err = r.Next()
+	assert.Same(t, ErrClosed, err)
 }
 
 // TestHeader tests valid and invalid beginnings of streams.
@@ -157,9 +152,10 @@ func TestHeader(t *testing.T) {
 		"<stream:stream xmlns='jabber:client'>":                            ErrXML,
 		"<?xml version='1.0'?>":                                            io.EOF,
 	} {
-		if e, err := NewReader(&slowly{[]byte(in)}).Header(); !errors.Is(err, want) ||
-			err == nil && e.Get("to") != "c" {
-			t.Errorf("Header of %q: got %v, %v", in, e, err)
+		e, err := NewReader(&slowly{[]byte(in)}).Header()
+		assert.ErrorIs(t, err, want, "Header of %q", in)
+		if err == nil {
+			assert.Equal(t, "c", e.Get("to"), "Header of %q", in)
 		}
 	}
 }
@@ -202,8 +198,8 @@ func TestKept(t *testing.T) {
 	require.NoError(t, err)
 	e = New("urn:x", "wrap").Add(New("urn:x", "wrap").Add(e))
 	again, err := Parse(e.AppendAlone(nil))
-	if err != nil || string(again.AppendAlone(nil)) != string(e.AppendAlone(nil)) {
-		t.Error(err)
+	if assert.NoError(t, err) {
+		assert.Equal(t, string(e.AppendAlone(nil)), string(again.AppendAlone(nil)))
 	}
 }
 
@@ -269,8 +265,9 @@ func TestMemory(t *testing.T) {
 // TestWhiteSpaceKeepalive sends only white space for a long time.
 func TestWhiteSpaceKeepalive(t *testing.T) {
 	r := NewReader(strings.NewReader(strings.Repeat(" \n", maxBytes) + "<a/>"))
-	if e, err := r.Next(); err != nil || !e.Is("", "a") {
-		t.Error(e, err)
+	e, err := r.Next()
+	if assert.NoError(t, err) {
+		assert.True(t, e.Is("", "a"), "got %v", e)
 	}
 }
 
@@ -287,9 +284,8 @@ func TestIdleMemory(t *testing.T) {
 				strings.Repeat("d", large) + "</a>")))
 		_, err := readers[i].Next()
 		require.NoError(t, err)
-		if _, err := readers[i].Next(); err != io.EOF {
-			t.Fatal(err)
-		}
+		_, err = readers[i].Next()
+		require.Same(t, io.EOF, err)
 	}
 	if took := testenv.Heap() - before; took > 2*many*maxIdleBuffer {
 		t.Errorf("%d bytes for each idle reader", took/many)
@@ -350,9 +346,8 @@ func TestEndlessAttributes(t *testing.T) {
 		"<a" + attributes: ErrTooMuch, "<a>text<b" + attributes: ErrTooMuch,
 		"<a>" + attributes + "<b/>" + attributes + "</a>": nil,
 	} {
-		if _, err := NewReader(strings.NewReader(xml)).Next(); !errors.Is(err, want) {
-			t.Errorf("%.20s: got %v, want %v", xml, err, want)
-		}
+		_, err := NewReader(strings.NewReader(xml)).Next()
+		assert.ErrorIs(t, err, want, "%.20s", xml)
 	}
 }
 
@@ -394,8 +389,8 @@ func TestDeclarationsBeforeLogin(t *testing.T) {
 func TestStreamErrorInsideStanza(t *testing.T) {
 	const in = "<message><error xmlns='" + NSStream + "'><a/></error><body/></message>"
 	e, err := NewReader(strings.NewReader(in)).Next()
-	if err != nil || e.String() != "<message><body/></message>" {
-		t.Errorf("got %v, %v", e, err)
+	if assert.NoError(t, err) {
+		assert.Equal(t, "<message><body/></message>", e.String())
 	}
 }
 
@@ -421,8 +416,9 @@ func FuzzSkip(f *testing.F) {
 			require.NoError(t, r.Skip())
 		}
 		r.Limit(maxBytes)
-		if e, err := r.Next(); err != nil || !e.Is("", "next") {
-			t.Errorf("got %v, %v", e, err)
+		e, err := r.Next()
+		if assert.NoError(t, err) {
+			assert.True(t, e.Is("", "next"), "got %v", e)
 		}
 	})
 }
