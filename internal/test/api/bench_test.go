@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
@@ -324,9 +326,7 @@ func benchEngine(b testing.TB, cfg Config) *Engine {
 		cfg.Publisher = accept
 	}
 	e, err := New(cfg)
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	return e
 }
 
@@ -375,9 +375,8 @@ func BenchmarkHandle(b *testing.B) {
 			for _, ev := range []Event{
 				SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
 			} {
-				if _, err := e.Handle(ctx, ev); err != nil {
-					b.Fatal(err)
-				}
+				_, err := e.Handle(ctx, ev)
+				require.NoError(b, err)
 			}
 		}
 		var parts part
@@ -413,11 +412,10 @@ func BenchmarkHandle(b *testing.B) {
 		})
 		names := users(b.N)
 		for _, name := range names {
-			if _, err := store.Enable(ctx, Registration{
+			_, err := store.Enable(ctx, Registration{
 				Account: name, Key: phone, Health: Health{Succeeded: time.Now()},
-			}, 0); err != nil {
-				b.Fatal(err)
-			}
+			}, 0)
+			require.NoError(b, err)
 		}
 		var next atomic.Int64
 		b.ReportAllocs()
@@ -484,9 +482,8 @@ func benchPublishes(b *testing.B, cfg Config) {
 			SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
 			HibernationStart{Session: s},
 		} {
-			if _, err := e.Handle(ctx, ev); err != nil {
-				b.Fatal(err)
-			}
+			_, err := e.Handle(ctx, ev)
+			require.NoError(b, err)
 		}
 	}
 	ids := make([]string, b.N/accounts+2)
@@ -669,9 +666,8 @@ func BenchmarkObserved(b *testing.B) {
 				for _, ev := range []Event{
 					SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
 				} {
-					if _, err := e.Handle(ctx, ev); err != nil {
-						b.Fatal(err)
-					}
+					_, err := e.Handle(ctx, ev)
+					require.NoError(b, err)
 				}
 			}
 			b.ReportAllocs()

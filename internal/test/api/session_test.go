@@ -181,8 +181,7 @@ func clientPair(t *testing.T, handler xmpp.Handler) (client *xmpp.Session, serve
 					}),
 				}}
 			}))
-		if err != nil {
-			t.Errorf("server: %v", err)
+		if !assert.NoError(t, err, "server") {
 			return
 		}
 		_ = session.Serve(handler)

@@ -10,6 +10,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // Values contains test values for one field. Run converts constants to the
@@ -45,9 +48,7 @@ const maxRefusalTime = 10 * time.Second
 func Run[C any](t *testing.T, valid C, constructor func(t *testing.T, c C) error,
 	fields map[string]Values) {
 	t.Helper()
-	if err := callOpen(t, valid, constructor); err != nil {
-		t.Fatal("with valid values:", err)
-	}
+	require.NoError(t, callOpen(t, valid, constructor), "with valid values")
 	c := reflect.TypeFor[C]()
 	for name := range fields {
 		if _, ok := c.FieldByName(name); !ok {
@@ -79,9 +80,7 @@ func Run[C any](t *testing.T, valid C, constructor func(t *testing.T, c C) error
 				continue
 			}
 			t.Run(subtestName(f.Name, v), func(t *testing.T) {
-				if err := callOpen(t, withField(valid, f, v), constructor); err != nil {
-					t.Error("refused:", err)
-				}
+				assert.NoError(t, callOpen(t, withField(valid, f, v), constructor), "refused")
 			})
 		}
 		for _, r := range refused {

@@ -13,6 +13,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -76,9 +77,10 @@ func TestRunbook(t *testing.T) {
 		}
 	}
 	for _, m := range regexp.MustCompile(`\[(\d+[smh])\]`).FindAllStringSubmatch(string(b), -1) {
-		if d, err := time.ParseDuration(m[1]); err != nil || d < 2*time.Minute {
-			t.Errorf("alerts.yml has the range %s, which often contains only one value; want at least 2m", m[0])
-		}
+		d, err := time.ParseDuration(m[1])
+		assert.NoError(t, err, "alerts.yml")
+		assert.GreaterOrEqual(t, d, 2*time.Minute,
+			"alerts.yml has the range %s, which often contains only one value", m[0])
 	}
 }
 
@@ -124,10 +126,10 @@ func TestLinks(t *testing.T) {
 			if m[1] != "" {
 				to = filepath.Join(filepath.Dir(page), m[1])
 			}
-			if _, err := os.Stat(to); err != nil {
-				t.Errorf("%s links to %s, which does not exist", page, m[1])
-			} else if m[2] != "" && !anchors(to)[m[2]] {
-				t.Errorf("%s links to %s#%s, which does not exist", page, m[1], m[2])
+			_, err := os.Stat(to)
+			if assert.NoError(t, err, "%s links to %s", page, m[1]) && m[2] != "" {
+				assert.True(t, anchors(to)[m[2]],
+					"%s links to %s#%s, which does not exist", page, m[1], m[2])
 			}
 		}
 		for _, m := range regexp.MustCompile("`(\\w+\\.(?:go|md|yml|lua))`").FindAllStringSubmatch(
@@ -260,9 +262,9 @@ func TestSilences(t *testing.T) {
 			token = strings.Trim(token, " `")
 			var reason push.Reason
 			err := reason.UnmarshalText([]byte(token))
-			if err != nil || reason.String() != token || reason.Notifies() {
-				t.Errorf("rules.md lists %q, which is not the reason of a silence", token)
-			}
+			assert.NoError(t, err, "rules.md lists %q", token)
+			assert.Equal(t, token, reason.String(), "a reason in rules.md")
+			assert.False(t, reason.Notifies(), "rules.md lists %q as a silence", token)
 		}
 	}
 }

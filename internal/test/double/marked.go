@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 )
 
@@ -122,9 +124,7 @@ var Quoting push.PublisherFunc = func(_ context.Context, n *push.Notification) e
 func RaiseMarked(t *testing.T, e *push.Engine) {
 	check := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	for app, iq := range MarkedRequests {
 		session := push.SessionID{Account: MarkedAccount, ID: app}

@@ -6,6 +6,8 @@ import (
 	"io"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/trace"
 )
@@ -17,18 +19,14 @@ import (
 func BenchmarkWhoAndWhen(b *testing.B) {
 	const events, accounts = 200_000, 2000
 	var data bytes.Buffer
-	if err := Generate(&data, 1, Options{Events: events, Accounts: accounts}); err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, Generate(&data, 1, Options{Events: events, Accounts: accounts}))
 	var recs []*trace.Record
 	for r := trace.NewReader(&data); ; {
 		rec, err := r.Next()
 		if err == io.EOF {
 			break
 		}
-		if err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, err)
 		if rec.Event != nil {
 			recs = append(recs, rec)
 		}

@@ -494,20 +494,17 @@ func BenchmarkProsody(b *testing.B) {
 	for _, c := range []struct{ accounts, events int }{{4, 10_000}, {2000, 200_000}} {
 		b.Run(fmt.Sprintf("accounts=%d/events=%d", c.accounts, c.events), func(b *testing.B) {
 			var data bytes.Buffer
-			if err := Generate(&data, 1, Options{
+			err := Generate(&data, 1, Options{
 				Events: c.events, Accounts: c.accounts, Gap: 300 * time.Millisecond,
-			}); err != nil {
-				b.Fatal(err)
-			}
+			})
+			require.NoError(b, err)
 			var recs []*trace.Record
 			for r := trace.NewReader(bytes.NewReader(data.Bytes())); ; {
 				rec, err := r.Next()
 				if err == io.EOF {
 					break
 				}
-				if err != nil {
-					b.Fatal(err)
-				}
+				require.NoError(b, err)
 				recs = append(recs, rec)
 			}
 			var theirs, ours float64

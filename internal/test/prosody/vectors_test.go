@@ -98,9 +98,7 @@ func TestVectors(t *testing.T) {
 		}
 		s := vectors[i]
 		out, err := drive(s.trace.Bytes())
-		if err != nil {
-			t.Fatal(s.name, err)
-		}
+		require.NoError(t, err, s.name)
 		got := make(map[told]bool)
 		err = eachLine(out, func(b []byte) error {
 			var l prosodyLine

@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // Samples runs check in a subtest for each folder testdata/KIND-*. These
@@ -19,9 +21,7 @@ func Samples(t *testing.T, kind string, write, check func(t *testing.T, dir stri
 		return
 	}
 	dirs, err := filepath.Glob(filepath.Join("testdata", kind+"-*"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if len(dirs) == 0 {
 		t.Fatalf("there is no folder testdata/%s-*", kind)
 	}

@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // ProcessorTime returns the processor time that the process has used. On a busy
@@ -14,9 +16,7 @@ import (
 func ProcessorTime(tb testing.TB) time.Duration {
 	tb.Helper()
 	var usage syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
@@ -24,9 +24,7 @@ func ProcessorTime(tb testing.TB) time.Duration {
 func CheckPrivate(tb testing.TB, file string) {
 	tb.Helper()
 	info, err := os.Stat(file)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	if mode := info.Mode().Perm(); mode != 0o600 {
 		tb.Errorf("%s has the mode %#o, want 0600", file, mode)
 	}
