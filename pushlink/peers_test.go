@@ -88,9 +88,7 @@ func isolate(t testing.TB, args ...string) bool {
 	cmd.Env = append(os.Environ(), isolatedEnv+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%v:\n%s", err, out)
-	}
+	require.NoError(t, err, "%s", out)
 	if _, isBenchmark := t.(*testing.B); isBenchmark {
 		fmt.Printf("%s\n",
 			bytes.Join(regexp.MustCompile(`(?m)^Benchmark.*`).FindAll(out, -1), []byte("\n")))
