@@ -2,7 +2,6 @@ package sqlstore_test
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -110,10 +109,9 @@ func TestAllAndPurge(t *testing.T) {
 			break
 		}
 
-		if n, err := s.Purge(ctx, sqlstore.Filter{}); n != 0 ||
-			!errors.Is(err, sqlstore.ErrFilter) {
-			t.Errorf("purging everything returned %d, %v, want ErrFilter", n, err)
-		}
+		n, err := s.Purge(ctx, sqlstore.Filter{})
+		assert.ErrorIs(t, err, sqlstore.ErrFilter, "purging everything")
+		assert.Zero(t, n, "purging everything")
 		left := whole
 		for name, c := range filters {
 			for _, r := range left {
@@ -122,9 +120,8 @@ func TestAllAndPurge(t *testing.T) {
 			before := len(left)
 			left = slices.DeleteFunc(slices.Clone(left), c.want)
 			deleted, err := s.Purge(ctx, c.filter)
-			if err != nil || deleted != before-len(left) {
-				t.Errorf("%s: Purge: %d, %v, want %d", name, deleted, err, before-len(left))
-			}
+			assert.NoError(t, err, name)
+			assert.Equal(t, before-len(left), deleted, name)
 			if got := all(t, s, sqlstore.Filter{}); fmt.Sprint(got) != fmt.Sprint(left) {
 				t.Errorf("%s: after Purge there are %d registrations, want %d", name, len(got),
 					len(left))
@@ -211,12 +208,10 @@ func TestReplaceWhileInUse(t *testing.T) {
 		}
 		other := d.fast().open(t, nil) // like another process
 		for range 2 {
-			if _, err := other.Replace(ctx, backup); err != nil {
-				t.Error("restore:", err)
-			}
-			if _, err := newSQLite(t).fast().open(t, nil).Replace(ctx, other); err != nil {
-				t.Error("backup:", err)
-			}
+			_, err := other.Replace(ctx, backup)
+			assert.NoError(t, err, "restore")
+			_, err = newSQLite(t).fast().open(t, nil).Replace(ctx, other)
+			assert.NoError(t, err, "backup")
 		}
 		close(done)
 		wg.Wait()
@@ -302,9 +297,9 @@ func TestBulkOutlastsTransactionTimeout(t *testing.T) {
 func TestCount(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		s := d.fast().open(t, nil)
-		if c, err := s.Count(ctx); err != nil || c != (push.RegistrationCounts{}) {
-			t.Fatalf("Count of an empty store: %+v, %v", c, err)
-		}
+		c, err := s.Count(ctx)
+		require.NoError(t, err)
+		require.Zero(t, c, "Count of an empty store")
 		populate(t, s, 300)
 		var want push.RegistrationCounts
 		for r, err := range s.All(ctx, sqlstore.Filter{}) {
@@ -312,18 +307,18 @@ func TestCount(t *testing.T) {
 			want.Add(r.Health)
 		}
 		got, err := s.Count(ctx)
-		if err != nil || got != want || want.Disabled == 0 {
-			t.Errorf("Count: %+v, %v, want %+v", got, err, want)
-		}
+		assert.NoError(t, err)
+		assert.Equal(t, want, got)
+		assert.NotZero(t, want.Disabled)
 	})
 }
 
 func TestDisabled(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		s := d.fast().open(t, nil)
-		if rs, err := s.Disabled(ctx, 10); err != nil || len(rs) > 0 {
-			t.Fatalf("Disabled of an empty store: %v, %v", rs, err)
-		}
+		rs, err := s.Disabled(ctx, 10)
+		require.NoError(t, err)
+		require.Empty(t, rs, "Disabled of an empty store")
 		populate(t, s, 300)
 		var want []push.Registration
 		for r, err := range s.All(ctx, sqlstore.Filter{Disabled: true}) {
@@ -339,10 +334,11 @@ func TestDisabled(t *testing.T) {
 		}
 		for _, limit := range []int{1000, 3, 0, -1} {
 			got, err := s.Disabled(ctx, limit)
-			if n := max(min(limit, len(want)), 0); err != nil || len(want) < 3 ||
-				!slices.EqualFunc(got, want[:n], same) {
-				t.Errorf("Disabled(%d) = %v, %v, want %v", limit, got, err, want[:n])
-			}
+			n := max(min(limit, len(want)), 0)
+			assert.NoError(t, err, "Disabled(%d)", limit)
+			assert.GreaterOrEqual(t, len(want), 3)
+			assert.True(t, slices.EqualFunc(got, want[:n], same),
+				"Disabled(%d) = %v, want %v", limit, got, want[:n])
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
@@ -26,9 +27,8 @@ func benchmarked(b *testing.B) int {
 	n := 1_000_000
 	if v := os.Getenv("PUSH_BENCH_REGISTRATIONS"); v != "" {
 		var err error
-		if n, err = strconv.Atoi(v); err != nil {
-			b.Fatal(err)
-		}
+		n, err = strconv.Atoi(v)
+		require.NoError(b, err)
 	}
 	return n
 }
@@ -39,9 +39,7 @@ func fill(b *testing.B, d database, n int) {
 	b.Helper()
 	d.open(b, nil)
 	options, err := json.Marshal(registration("", "", 0).Options)
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	columns := []string{
 		"account", "service", "node", "options", "key_id", "client", "enabled", "errors",
 		"refusals", "succeeded", "disabled", "cause",
@@ -58,9 +56,7 @@ func fill(b *testing.B, d database, n int) {
 	}
 	if d.dialect == sqlstore.Postgres {
 		conn, err := pgx.Connect(ctx, d.where)
-		if err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, err)
 		defer conn.Close(ctx)
 		i := -1
 		rows := pgx.CopyFromFunc(func() ([]any, error) {
@@ -69,57 +65,42 @@ func fill(b *testing.B, d database, n int) {
 			}
 			return row(i), nil
 		})
-		if _, err := conn.CopyFrom(ctx, pgx.Identifier{d.table()}, columns, rows); err != nil {
-			b.Fatal(err)
-		}
+		_, err = conn.CopyFrom(ctx, pgx.Identifier{d.table()}, columns, rows)
+		require.NoError(b, err)
 		for _, q := range []string{"VACUUM ANALYZE " + d.table(), "CHECKPOINT"} {
-			if _, err := conn.Exec(ctx, q); err != nil {
-				b.Fatal(err)
-			}
+			_, err := conn.Exec(ctx, q)
+			require.NoError(b, err)
 		}
 		return
 	}
 	db := d.fast().handle(b)
 	db.SetMaxOpenConns(1)
-	if _, err := db.Exec("PRAGMA cache_size = -1000000"); err != nil {
-		b.Fatal(err)
-	}
+	_, err = db.Exec("PRAGMA cache_size = -1000000")
+	require.NoError(b, err)
 	tx, err := db.Begin()
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	insert, err := tx.Prepare("INSERT INTO " + d.table() + " (" + strings.Join(columns, ", ") +
 		") VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)")
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	for i := range n {
-		if _, err := insert.Exec(row(i)...); err != nil {
-			b.Fatal(err)
-		}
+		_, err := insert.Exec(row(i)...)
+		require.NoError(b, err)
 	}
-	if err := tx.Commit(); err != nil {
-		b.Fatal(err)
-	}
-	if err := db.Close(); err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, tx.Commit())
+	require.NoError(b, db.Close())
 }
 
 // bytesOnDisk returns the size of the table with its index.
 func bytesOnDisk(b *testing.B, d database) (size int64) {
 	b.Helper()
 	if d.dialect == sqlstore.Postgres {
-		if err := d.handle(b).QueryRow("SELECT pg_total_relation_size($1)",
-			d.table()).Scan(&size); err != nil {
-			b.Fatal(err)
-		}
+		err := d.handle(b).QueryRow("SELECT pg_total_relation_size($1)",
+			d.table()).Scan(&size)
+		require.NoError(b, err)
 		return size
 	}
 	info, err := os.Stat(d.where)
-	if err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, err)
 	return info.Size()
 }
 

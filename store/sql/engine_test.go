@@ -191,8 +191,8 @@ func TestPublishWithoutStore(t *testing.T) {
 			_, err = e.Handle(short, push.PushEnable{
 				Session: push.SessionID{Account: account(1), ID: "s"}, Key: k,
 			})
-			if !errors.Is(err, push.ErrStore) && !errors.Is(err, context.DeadlineExceeded) {
-				t.Fatalf("enable without the store: got %v, want a store error or a timeout", err)
+			if !errors.Is(err, context.DeadlineExceeded) {
+				require.ErrorIs(t, err, push.ErrStore, "enable without the store")
 			}
 			isRefused := !strings.Contains(err.Error(), "may still be made")
 			if took := time.Since(begin); took > promptly {
@@ -250,13 +250,9 @@ func newNode(tb testing.TB, d database, o *sqlstore.Options, limit int) *node {
 		// Nothing waits, so nothing is stored.
 		Policy: push.Policy{MaxRegistrations: limit, MinInterval: -1},
 	})
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	tb.Cleanup(func() {
-		if err := n.Close(context.Background()); err != nil {
-			tb.Error(err)
-		}
+		assert.NoError(tb, n.Close(context.Background()))
 	})
 	return n
 }
@@ -267,9 +263,9 @@ func (n *node) listen(t *testing.T, d database) {
 	l := postgres.Listener{URL: d.where, Store: n.store, Changed: func(ctx context.Context,
 		account string) {
 		if account != "" {
-			if err := n.Refresh(ctx, account); err != nil && !errors.Is(err, push.ErrClosed) &&
-				ctx.Err() == nil {
-				t.Error(err)
+			err := n.Refresh(ctx, account)
+			if !errors.Is(err, push.ErrClosed) && ctx.Err() == nil {
+				assert.NoError(t, err)
 			}
 		}
 		n.refreshed <- account
@@ -526,9 +522,7 @@ func counts(p *double.Publisher) map[string]int {
 func newWaiting(tb testing.TB, s push.Store, p push.Publisher, mode push.KeepMode) *push.Engine {
 	tb.Helper()
 	e, err := push.New(push.Config{Host: "example.com", Store: s, Publisher: p, Keep: mode})
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	return e
 }
 
@@ -577,8 +571,8 @@ func TestPendingAfterRestart(t *testing.T) {
 			for _, ev := range unsent.Undecided {
 				doubt[ev.Subject().Account] = true
 			}
-		} else if err != nil {
-			t.Fatal(err)
+		} else {
+			require.NoError(t, err)
 		}
 		if took := time.Since(begin); took > promptly {
 			t.Errorf("Close took %v", took)
@@ -719,9 +713,9 @@ func TestPendingAfterKill(t *testing.T) {
 						}
 						var i int
 						var ms int64
-						if _, err := fmt.Sscan(line, &i, &ms); err != nil || i != len(handled) {
-							t.Fatal(line, err)
-						}
+						_, err := fmt.Sscan(line, &i, &ms)
+						require.NoError(t, err, line)
+						require.Equal(t, len(handled), i, line)
 						handled = append(handled, time.UnixMilli(ms))
 					}
 				}
@@ -912,14 +906,13 @@ func publishTimes(t *testing.T, wrapper []string) (write time.Duration, afterCom
 	var all []time.Duration
 	for line := range p.lines {
 		var us int64
-		if _, err := fmt.Sscan(line, &us); err != nil {
-			t.Fatal(line, err)
-		}
+		_, err := fmt.Sscan(line, &us)
+		require.NoError(t, err, line)
 		all = append(all, time.Duration(us)*time.Microsecond)
 	}
-	if err := p.Wait(); err != nil || len(all) != fsyncMessages+1 {
-		t.Fatalf("%v, %d messages were published", err, len(all))
-	}
+	err = p.Wait()
+	require.NoError(t, err, "%d messages were published", len(all))
+	require.Len(t, all, fsyncMessages+1)
 	write, all = all[0], all[1:]
 	slices.Sort(all)
 	p99 := all[len(all)*99/100]

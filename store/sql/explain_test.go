@@ -121,9 +121,7 @@ func (d database) record(tb testing.TB) (database, *recorder) {
 	r := &recorder{seen: map[string][]any{}}
 	if d.dialect == sqlstore.Postgres {
 		config, err := pgx.ParseConfig(d.where)
-		if err != nil {
-			tb.Fatal(err)
-		}
+		require.NoError(tb, err)
 		r.Connector = stdlib.GetConnector(*config)
 	} else {
 		r.Connector = sqliteConnector{
@@ -193,9 +191,9 @@ func testIndexes(t *testing.T, indexTokens bool) {
 			}
 		}
 		mustEnable(t, d.open(t, nil), one, 2)
-		if n, err := s.Reseal(ctx); n != 1 || err != nil {
-			t.Fatal(n, err)
-		}
+		resealed, err := s.Reseal(ctx)
+		require.NoError(t, err)
+		require.Equal(t, 1, resealed)
 
 		r.mu.Lock()
 		defer r.mu.Unlock()

@@ -53,10 +53,9 @@ func TestServerStopAndStart(t *testing.T) {
 		assert.Error(t, err, "%s: Enable succeeded without a server", name)
 		_, err = s.List(ctx, account(1))
 		assert.Error(t, err, "%s: List succeeded without a server", name)
-		if err := s.Update(ctx, kept.Account, kept.Key, pushErrors(1)); err == nil ||
-			errors.Is(err, push.ErrNotRegistered) {
-			t.Errorf("%s: Update returned %v without a server", name, err)
-		}
+		err = s.Update(ctx, kept.Account, kept.Key, pushErrors(1))
+		assert.Error(t, err, "%s: Update without a server", name)
+		assert.NotErrorIs(t, err, push.ErrNotRegistered, "%s: Update without a server", name)
 		if took := time.Since(begin); took > promptly {
 			t.Errorf("%s: three failures took %v", name, took)
 		}
@@ -227,10 +226,9 @@ func TestFullDisk(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = exec.Command("umount", "-l", dir).Run() })
 		t.Cleanup(d.serverOrNil.Stop)
-		if out, err := exec.Command("chown", "postgres:", dir).CombinedOutput(); err != nil {
-			t.Fatal(err, string(out))
-		}
-		_, err := d.handle(t).Exec("CREATE TABLESPACE small LOCATION '" + dir +
+		out, err := exec.Command("chown", "postgres:", dir).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		_, err = d.handle(t).Exec("CREATE TABLESPACE small LOCATION '" + dir +
 			"'")
 		require.NoError(t, err)
 		d.where += "&default_tablespace=small"
@@ -255,10 +253,8 @@ func testFull(t *testing.T, s *sqlstore.Store, makeRoom func()) {
 	for ; err == nil && n < 10_000; n++ {
 		_, err = s.Enable(ctx, large(n), 0)
 	}
-	if err == nil || !strings.Contains(err.Error(), "full") &&
-		!strings.Contains(err.Error(), "No space left") {
-		t.Fatalf("after %d enables: got %v, want an error about a full disk", n, err)
-	}
+	require.Error(t, err, "after %d enables", n)
+	require.Regexp(t, "full|No space left", err.Error(), "after %d enables", n)
 	n-- // the last one has failed
 	if n == 0 {
 		t.Fatal("the first Enable failed")
@@ -308,13 +304,10 @@ func TestCorruptRow(t *testing.T) {
 					if len(told) != 1 {
 						t.Fatalf("options %q: reported %v, want one error", data, told)
 					}
-					if told[0].Account != account(0) || told[0].Node != "n1" ||
-						!errors.Is(told[0], sqlstore.ErrCorrupt) {
-						t.Errorf("options %q: reported %v, want ErrCorrupt for n1", data, told)
-					}
-					if strings.Contains(told[0].Error(), plainSecret) {
-						t.Errorf("the report contains the secret: %v", told[0])
-					}
+					assert.Equal(t, account(0), told[0].Account, "options %q", data)
+					assert.Equal(t, "n1", told[0].Node, "options %q", data)
+					assert.ErrorIs(t, told[0], sqlstore.ErrCorrupt, "options %q", data)
+					assert.NotContains(t, told[0].Error(), plainSecret)
 				}
 				// Other calls still work, and a new enable repairs the
 				// registration.
@@ -430,10 +423,9 @@ func TestSQLiteSettings(t *testing.T) {
 			conn, err := db.Conn(ctx)
 			require.NoError(t, err)
 			var got string
-			if err := conn.QueryRowContext(ctx, "PRAGMA "+pragma).Scan(&got); err != nil ||
-				got != want {
-				t.Errorf("%s is %s, %v, want %s", pragma, got, err, want)
-			}
+			err = conn.QueryRowContext(ctx, "PRAGMA "+pragma).Scan(&got)
+			assert.NoError(t, err, pragma)
+			assert.Equal(t, want, got, pragma)
 			require.NoError(t, conn.Close())
 		}
 	}

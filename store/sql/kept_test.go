@@ -2,7 +2,6 @@ package sqlstore_test
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -11,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
@@ -20,9 +20,7 @@ import (
 
 func mustKeep(tb testing.TB, s push.Keeper, account, state string) {
 	tb.Helper()
-	if err := s.Keep(ctx, account, []byte(state)); err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, s.Keep(ctx, account, []byte(state)))
 }
 
 // kept returns the pending notifications that a process gets from a Store, as
@@ -30,9 +28,7 @@ func mustKeep(tb testing.TB, s push.Keeper, account, state string) {
 func kept(tb testing.TB, s push.Keeper) (all string) {
 	tb.Helper()
 	for k, err := range s.Kept(ctx) {
-		if err != nil {
-			tb.Fatal(err)
-		}
+		require.NoError(tb, err)
 		all += fmt.Sprintf("%s=%.40s ", k.Account, k.State)
 	}
 	return strings.TrimSpace(all)
@@ -94,15 +90,15 @@ func TestKeptIsEncrypted(t *testing.T) {
 		mustKeep(t, open("b", keyring("k1", "k1")), account(0), "of another")
 		// Reseal must not count the row that Announce writes on SQLite.
 		require.NoError(t, s.Announce(ctx))
-		if got, err := s.Reseal(ctx); got != n || err != nil {
-			t.Errorf("Reseal without an earlier key: %d, %v", got, err)
-		}
+		got, err := s.Reseal(ctx)
+		assert.NoError(t, err)
+		assert.Equal(t, n, got, "Reseal without an earlier key")
 		if bytes.Contains(stored(account(7)), []byte("the text")) {
 			t.Error("the text of a message is stored unencrypted")
 		}
-		if got, err := open("", keyring("k2", "k1", "k2")).Reseal(ctx); got != n+1 || err != nil {
-			t.Errorf("Reseal with another key: %d, %v", got, err)
-		}
+		got, err = open("", keyring("k2", "k1", "k2")).Reseal(ctx)
+		assert.NoError(t, err)
+		assert.Equal(t, n+1, got, "Reseal with another key")
 		s = open("a", keyring("k2", "k2"))
 		if got := strings.Count(kept(t, s), "the text of message"); got != n || len(told) > 0 {
 			t.Errorf("Kept with only the new key returns %d of %d states; reported %v",
@@ -112,16 +108,17 @@ func TestKeptIsEncrypted(t *testing.T) {
 		// If a key is missing, the row must be reported and remain unchanged,
 		// until it is replaced.
 		lost := open("a", keyring("k3", "k3"))
-		if got := kept(t, lost); got != "" || len(told) != n ||
-			!errors.Is(told[0], sqlstore.ErrKey) || !errors.Is(told[0], sqlstore.ErrCorrupt) ||
-			!strings.Contains(told[0].Error(), "pending notifications of "+account(0)) {
-			t.Errorf("Kept without the key returns %q; reported %d, %v", got, len(told), told[0])
+		assert.Empty(t, kept(t, lost), "Kept without the key")
+		if assert.Len(t, told, n) {
+			assert.ErrorIs(t, told[0], sqlstore.ErrKey)
+			assert.ErrorIs(t, told[0], sqlstore.ErrCorrupt)
+			assert.ErrorContains(t, told[0], "pending notifications of "+account(0))
 		}
 		told = nil
-		if got, err := lost.Reseal(ctx); got != 0 || !errors.Is(err, sqlstore.ErrCorrupt) ||
-			len(told) != n+1 {
-			t.Errorf("Reseal without the key: %d, %v, reported %d", got, err, len(told))
-		}
+		got, err = lost.Reseal(ctx)
+		assert.ErrorIs(t, err, sqlstore.ErrCorrupt, "Reseal without the key")
+		assert.Zero(t, got)
+		assert.Len(t, told, n+1)
 		mustKeep(t, lost, account(3), "new")
 		if got := kept(t, lost); got != account(3)+"=new" {
 			t.Errorf("Kept after a new state was stored: %q", got)
@@ -138,10 +135,12 @@ func TestKeptIsEncrypted(t *testing.T) {
 				account(0))
 			require.NoError(t, err)
 			told = nil
-			if got := kept(t, s); strings.HasPrefix(got, account(0)) || len(told) == 0 ||
-				told[0].Account != account(0) || errors.Is(told[0], sqlstore.ErrKey) {
-				t.Errorf("the state of another %s was accepted: %.60q, reported %v", what,
-					got, told)
+			got := kept(t, s)
+			assert.False(t, strings.HasPrefix(got, account(0)),
+				"the state of another %s was accepted: %.60q", what, got)
+			if assert.NotEmpty(t, told, what) {
+				assert.Equal(t, account(0), told[0].Account, what)
+				assert.NotErrorIs(t, told[0], sqlstore.ErrKey, what)
 			}
 		}
 	})
@@ -168,9 +167,9 @@ func TestEncryptedColumnsCannotBeSwapped(t *testing.T) {
 			}
 			_, err := db.Exec("UPDATE " + d.table() + " " + q)
 			require.NoError(t, err)
-			if rs := mustList(t, s, r.Account); len(rs) != 0 || len(told) != 1 ||
-				errors.Is(told[0], sqlstore.ErrKey) {
-				t.Errorf("%s: accepted %+v, reported %v", q, rs, told)
+			assert.Empty(t, mustList(t, s, r.Account), q)
+			if assert.Len(t, told, 1, q) {
+				assert.NotErrorIs(t, told[0], sqlstore.ErrKey, q)
 			}
 			mustEnable(t, s, r, 5)
 			told = nil
@@ -198,9 +197,9 @@ func TestResealWishes(t *testing.T) {
 			t.Fatal("the unencrypted key was not found, so this test cannot work")
 		}
 		s := d.open(t, &sqlstore.Options{Keys: keyring("k1", "k1")})
-		if n, err := s.Reseal(ctx); n != 1 || err != nil {
-			t.Fatalf("Reseal: %d, %v", n, err)
-		}
+		resealed, err := s.Reseal(ctx)
+		require.NoError(t, err)
+		require.Equal(t, 1, resealed)
 		if readable() {
 			t.Error("after Reseal, the client's key is stored unencrypted")
 		}
@@ -230,8 +229,8 @@ func TestUnreadableWishes(t *testing.T) {
 				t.Errorf("wishes %q: the account's other registrations are %+v, reported %v",
 					data, rs, told)
 			}
-			if len(told) > 0 && strings.Contains(told[0].Error(), plainSecret) {
-				t.Errorf("the report contains the secret: %v", told[0])
+			if len(told) > 0 {
+				assert.NotContains(t, told[0].Error(), plainSecret)
 			}
 		}
 	})
@@ -268,9 +267,8 @@ func TestKillDuringKeep(t *testing.T) {
 			p := run(t, d, "keep")
 			last := -1
 			for line := range p.lines {
-				if _, err := fmt.Sscan(line, &last); err != nil {
-					t.Fatal(line, err)
-				}
+				_, err := fmt.Sscan(line, &last)
+				require.NoError(t, err, line)
 				if last == 10+round {
 					time.Sleep(time.Duration(round) * 100 * time.Microsecond)
 					_ = p.Process.Signal(syscall.SIGKILL)
@@ -281,10 +279,10 @@ func TestKillDuringKeep(t *testing.T) {
 			for k, err := range s.Kept(ctx) {
 				require.NoError(t, err)
 				var i int
-				if _, err := fmt.Sscan(string(k.State), &i); err != nil ||
-					string(k.State) != fmt.Sprint(i, " ", strings.Repeat(fmt.Sprint(i, " "), 500)) {
-					t.Fatalf("round %d: incomplete state: %.50q", round, k.State)
-				}
+				_, err := fmt.Sscan(string(k.State), &i)
+				require.NoError(t, err, "round %d: incomplete state: %.50q", round, k.State)
+				whole := fmt.Sprint(i, " ", strings.Repeat(fmt.Sprint(i, " "), 500))
+				require.Equal(t, whole, string(k.State), "round %d: incomplete state", round)
 				if k.Account != account(i%5) || i > last+1 || i < last-4 {
 					t.Errorf("round %d: %s has state %d, the last confirmed one is %d", round,
 						k.Account, i, last)

@@ -3,7 +3,6 @@ package sqlstore_test
 import (
 	"bytes"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -94,9 +93,9 @@ func TestSecretsEncryptedInSQLite(t *testing.T) {
 	db = d.handle(t)
 	s, err = d.tryOpen(db, &sqlstore.Options{Keys: keyring("k1", "k1")})
 	require.NoError(t, err)
-	if n, err := s.Reseal(ctx); n != 1 || err != nil {
-		t.Fatalf("Reseal: %d, %v", n, err)
-	}
+	resealed, err := s.Reseal(ctx)
+	require.NoError(t, err)
+	require.Equal(t, 1, resealed)
 	_, err = db.Exec("PRAGMA wal_checkpoint(TRUNCATE)")
 	require.NoError(t, err)
 	if found := findSecret(t, filepath.Dir(d.where)); len(found) > 0 {
@@ -133,9 +132,9 @@ func TestSecretsEncryptedInPostgres(t *testing.T) {
 		t.Fatalf("the unencrypted secret is in %v, want the table, the write-ahead log and the dump", found)
 	}
 	s := d.open(t, &sqlstore.Options{Keys: keyring("k1", "k1")})
-	if n, err := s.Reseal(ctx); n != 1 || err != nil {
-		t.Fatalf("Reseal: %d, %v", n, err)
-	}
+	resealed, err := s.Reseal(ctx)
+	require.NoError(t, err)
+	require.Equal(t, 1, resealed)
 	dump()
 	for _, file := range findSecret(t, server.Dir) {
 		if filepath.Base(file) == "dump" {
@@ -170,14 +169,14 @@ func TestKeyRotation(t *testing.T) {
 			mustEnable(t, plain, r, 5)
 		}
 		old := open(keyring("k1", "k1"))
-		if got, err := old.Reseal(ctx); got != n-n/10 || err != nil {
-			t.Fatalf("first Reseal: %d, %v", got, err)
-		}
+		got, err := old.Reseal(ctx)
+		require.NoError(t, err)
+		require.Equal(t, n-n/10, got, "first Reseal")
 		commits := old.Stats().Commits
-		if got, err := old.Reseal(ctx); got != 0 || err != nil || old.Stats().Commits != commits {
-			t.Fatalf("second Reseal: %d, %v, in %d transactions, want nothing to do", got, err,
-				old.Stats().Commits-commits)
-		}
+		got, err = old.Reseal(ctx)
+		require.NoError(t, err)
+		require.Zero(t, got, "second Reseal")
+		require.Equal(t, commits, old.Stats().Commits, "the second Reseal has nothing to commit")
 
 		// A running node that has the new key, but does not use it yet,
 		// continues to enable registrations.
@@ -197,7 +196,7 @@ func TestKeyRotation(t *testing.T) {
 				assert.NoError(t, err)
 			}
 		})
-		_, err := resealer.Reseal(ctx)
+		_, err = resealer.Reseal(ctx)
 		assert.NoError(t, err)
 		close(stop)
 		wg.Wait()
@@ -230,16 +229,16 @@ func TestKeyRotation(t *testing.T) {
 		if rs := mustList(t, lost, account(1)); len(rs) != 0 {
 			t.Errorf("read without the key: %+v", rs)
 		}
-		if len(corrupt) != 1 || !errors.Is(corrupt[0], sqlstore.ErrKey) ||
-			!strings.Contains(corrupt[0].Error(), "k2") {
-			t.Errorf("reported: %v", corrupt)
+		if assert.Len(t, corrupt, 1) {
+			assert.ErrorIs(t, corrupt[0], sqlstore.ErrKey)
+			assert.ErrorContains(t, corrupt[0], "k2")
 		}
 		corrupt = nil
-		if got, err := lost.Reseal(ctx); got != 0 || !errors.Is(err, sqlstore.ErrCorrupt) ||
-			len(corrupt) < n-n/10 ||
-			!strings.Contains(err.Error(), fmt.Sprint(": ", len(corrupt), " of them")) {
-			t.Errorf("Reseal without the key: %d, %v, reported %d", got, err, len(corrupt))
-		}
+		got, err = lost.Reseal(ctx)
+		assert.ErrorIs(t, err, sqlstore.ErrCorrupt, "Reseal without the key")
+		assert.ErrorContains(t, err, fmt.Sprint(": ", len(corrupt), " of them"))
+		assert.Zero(t, got)
+		assert.GreaterOrEqual(t, len(corrupt), n-n/10)
 		// This removes the encryption again.
 		_, err = open(keyring("", "k2")).Reseal(ctx)
 		assert.NoError(t, err)

@@ -2,10 +2,8 @@ package sqlstore_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
-	"strings"
 	"testing"
 	"time"
 
@@ -30,9 +28,7 @@ func listen(t *testing.T, d database, s *sqlstore.Store) <-chan string {
 	go func() { ended <- l.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
-		if err := <-ended; !errors.Is(err, context.Canceled) {
-			t.Errorf("Run returned %v", err)
-		}
+		assert.ErrorIs(t, <-ended, context.Canceled, "Run")
 	})
 	want(t, heard, "")
 	return heard
@@ -66,9 +62,7 @@ func TestListener(t *testing.T) {
 		mustEnable(t, there, r, 5)
 		want(t, heard, r.Account)
 		mustList(t, here, r.Account)
-		if err := change(); err != nil {
-			t.Fatal(name, err)
-		}
+		require.NoError(t, change(), name)
 		want(t, heard, r.Account)
 		before := here.Stats()
 		mustList(t, here, r.Account)
@@ -84,10 +78,7 @@ func TestListener(t *testing.T) {
 
 	// A change that had no effect, has failed, or was made by this process must
 	// not be reported.
-	if err := there.Update(ctx, r.Account, r.Key, pushErrors(1)); !errors.Is(err,
-		push.ErrNotRegistered) {
-		t.Error(err)
-	}
+	assert.ErrorIs(t, there.Update(ctx, r.Account, r.Key, pushErrors(1)), push.ErrNotRegistered)
 	mustEnable(t, here, r, 5)
 	_, err := d.handle(t).Exec("SELECT pg_notify($1, 'nonsense')", here.Channel())
 	require.NoError(t, err)
@@ -95,10 +86,9 @@ func TestListener(t *testing.T) {
 	want(t, heard, "last@example.com")
 
 	// A purge reports each account once.
-	if n, err := there.Purge(ctx, sqlstore.Filter{Service: "push.example.net"}); n != 2 ||
-		err != nil {
-		t.Fatal(n, err)
-	}
+	n, err := there.Purge(ctx, sqlstore.Filter{Service: "push.example.net"})
+	require.NoError(t, err)
+	require.Equal(t, 2, n)
 	got := map[string]bool{<-heard: true, <-heard: true}
 	if !got[r.Account] || !got["last@example.com"] {
 		t.Errorf("Changed was called for %v, want both accounts", got)
@@ -136,9 +126,7 @@ func TestListenerOutage(t *testing.T) {
 
 func TestListenerRefusesBadURL(t *testing.T) {
 	l := postgres.Listener{URL: "postgres://[", Store: newSQLite(t).open(t, nil)}
-	if err := l.Run(ctx); err == nil || !strings.Contains(err.Error(), "Listener.URL") {
-		t.Errorf("Run returned %v, want an error about Listener.URL", err)
-	}
+	assert.ErrorContains(t, l.Run(ctx), "Listener.URL")
 }
 
 // TestListenerOfSilentServer listens at a server that accepts connections and

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushtest"
 	"github.com/xmpp-push/push/store/sql"
@@ -90,9 +92,7 @@ func (d database) fast() database {
 func (d database) handle(tb testing.TB) *sql.DB {
 	tb.Helper()
 	db, err := d.openHandle(d.where)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	tb.Cleanup(func() { _ = db.Close() })
 	return db
 }
@@ -101,9 +101,7 @@ func (d database) handle(tb testing.TB) *sql.DB {
 func (d database) open(tb testing.TB, o *sqlstore.Options) *sqlstore.Store {
 	tb.Helper()
 	s, err := d.tryOpen(d.handle(tb), o)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	return s
 }
 
@@ -121,9 +119,8 @@ func (d database) exec(tb testing.TB, statements ...string) {
 	tb.Helper()
 	db := d.handle(tb)
 	for _, statement := range statements {
-		if _, err := db.Exec(statement); err != nil {
-			tb.Fatalf("%s: %v", statement, err)
-		}
+		_, err := db.Exec(statement)
+		require.NoError(tb, err, statement)
 	}
 }
 
@@ -230,27 +227,21 @@ func mustEnable(tb testing.TB, s push.Store, r push.Registration,
 	limit int) (before []push.Registration) {
 	tb.Helper()
 	before, err := s.Enable(ctx, r, limit)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	return before
 }
 
 func mustRemove(tb testing.TB, s push.Store, account string, k push.Key) (removed []push.Key) {
 	tb.Helper()
 	removed, err := s.Remove(ctx, account, k)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	return removed
 }
 
 func mustList(tb testing.TB, s push.Store, account string) []push.Registration {
 	tb.Helper()
 	rs, err := s.List(ctx, account)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	return rs
 }
 

@@ -1,7 +1,6 @@
 package sqlstore_test
 
 import (
-	"reflect"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -40,9 +39,8 @@ func TestReadsAreGrouped(t *testing.T) {
 		for n := range 2 * accounts {
 			callers.Go(func() {
 				got, err := s.List(ctx, name(n/2))
-				if err != nil || !reflect.DeepEqual(got, want[n/2]) {
-					t.Errorf("List(%q) = %v, %v; want %v", name(n/2), got, err, want[n/2])
-				}
+				assert.NoError(t, err, "List(%q)", name(n/2))
+				assert.Equal(t, want[n/2], got, "List(%q)", name(n/2))
 			})
 		}
 		synctest.Wait()

@@ -2,7 +2,6 @@ package sqlstore_test
 
 import (
 	"database/sql"
-	"errors"
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
@@ -49,11 +48,11 @@ func TestOpenConcurrently(t *testing.T) {
 			db := d.handle(t)
 			wg.Go(func() {
 				s, err := d.tryOpen(db, nil)
-				if err != nil {
-					t.Error(err)
+				if !assert.NoError(t, err) {
 					return
 				}
-				mustEnable(t, s, registration(account(0), fmt.Sprint(i), 0), 0)
+				_, err = s.Enable(ctx, registration(account(0), fmt.Sprint(i), 0), 0)
+				assert.NoError(t, err)
 			})
 		}
 		wg.Wait()
@@ -80,14 +79,11 @@ func TestNewerSchemaIsRefused(t *testing.T) {
 		s := d.open(t, nil)
 		mustEnable(t, s, registration(account(0), "n1", 0), 0)
 		db := d.handle(t)
-		if _, err := db.Exec("UPDATE " + d.prefix + "schema SET version = 99"); err != nil {
-			t.Fatal(err)
-		}
-		_, err := d.tryOpen(db, nil)
-		if !errors.Is(err, sqlstore.ErrNewerSchema) ||
-			!strings.Contains(err.Error(), "version 99") {
-			t.Errorf("got %v, want ErrNewerSchema with the version", err)
-		}
+		_, err := db.Exec("UPDATE " + d.prefix + "schema SET version = 99")
+		require.NoError(t, err)
+		_, err = d.tryOpen(db, nil)
+		assert.ErrorIs(t, err, sqlstore.ErrNewerSchema)
+		assert.ErrorContains(t, err, "version 99")
 		if v, _ := version(t, d, db); v != 99 {
 			t.Errorf("the version was set to %d, want 99", v)
 		}
@@ -148,11 +144,10 @@ func TestKeepSchema(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		db := d.handle(t)
 		look := &sqlstore.Options{Prefix: d.prefix, KeepSchema: true}
-		if _, err := sqlstore.Open(ctx, db, d.dialect, look); !errors.Is(err,
-			sqlstore.ErrOlderSchema) || !strings.Contains(err.Error(), "pushstore migrate") {
-			t.Errorf("Open without tables: got %v, want ErrOlderSchema", err)
-		}
-		_, err := db.Exec("SELECT version FROM " + d.prefix + "schema")
+		_, err := sqlstore.Open(ctx, db, d.dialect, look)
+		assert.ErrorIs(t, err, sqlstore.ErrOlderSchema, "Open without tables")
+		assert.ErrorContains(t, err, "pushstore migrate")
+		_, err = db.Exec("SELECT version FROM " + d.prefix + "schema")
 		assert.Error(t, err, "Open with KeepSchema created tables")
 		first := steps(t, d)
 		for name := range first {
@@ -161,10 +156,8 @@ func TestKeepSchema(t *testing.T) {
 			}
 		}
 		require.NoError(t, sqlstore.Migrate(ctx, db, d.dialect, d.prefix, first))
-		if _, err := sqlstore.Open(ctx, db, d.dialect, look); !errors.Is(err,
-			sqlstore.ErrOlderSchema) {
-			t.Errorf("Open of older tables: got %v, want ErrOlderSchema", err)
-		}
+		_, err = sqlstore.Open(ctx, db, d.dialect, look)
+		assert.ErrorIs(t, err, sqlstore.ErrOlderSchema, "Open of older tables")
 		if v, _ := version(t, d, db); v != 1 {
 			t.Errorf("Open with KeepSchema changed version 1 to %d", v)
 		}
@@ -181,13 +174,10 @@ func TestUpgrade(t *testing.T) {
 		db := d.handle(t)
 
 		broken := withStep(t, d, "ALTER TABLE {prefix}registrations ADD COLUMN extra TEXT; CREATE TABLE {prefix}registrations (a TEXT);")
-		if err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, broken); err == nil ||
-			!strings.Contains(err.Error(), "9999.sql") {
-			t.Errorf("failed migration: got %v, want an error with the name of the file", err)
-		}
-		if _, err := db.Exec("SELECT extra FROM " + d.table()); err == nil {
-			t.Error("a failed migration was partly applied")
-		}
+		err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, broken)
+		assert.ErrorContains(t, err, "9999.sql", "a failed migration names its file")
+		_, err = db.Exec("SELECT extra FROM " + d.table())
+		assert.Error(t, err, "a failed migration was partly applied")
 		if v, _ := version(t, d, db); v != len(steps(t, d)) {
 			t.Errorf("a failed migration changed the version to %d", v)
 		}
@@ -198,8 +188,8 @@ func TestUpgrade(t *testing.T) {
 			wg.Go(func() {
 				err := sqlstore.Migrate(ctx, db, d.dialect, d.prefix, next)
 				// In this case, Open would be tried again.
-				if err != nil && !strings.Contains(err.Error(), "database is locked") {
-					t.Error(err)
+				if err != nil {
+					assert.ErrorContains(t, err, "database is locked")
 				}
 			})
 		}
@@ -223,15 +213,11 @@ func TestOpenTableNameTaken(t *testing.T) {
 			"VIEW %sregistrations AS SELECT 1 AS a", "TABLE %sschema (a TEXT)",
 			"TABLE %sschema (version BIGINT)", "TABLE %sschema AS SELECT 99 AS version",
 		} {
-			if _, err := db.Exec("CREATE " + fmt.Sprintf(table, d.prefix)); err != nil {
-				t.Fatal(err)
-			}
-			_, err := d.tryOpen(d.handle(t), nil)
-			if err == nil || !strings.Contains(err.Error(), "another program") ||
-				!strings.Contains(err.Error(), "Options.Prefix") {
-				t.Errorf("Open with an existing %s: got %v, want an error about Options.Prefix",
-					table, err)
-			}
+			_, err := db.Exec("CREATE " + fmt.Sprintf(table, d.prefix))
+			require.NoError(t, err)
+			_, err = d.tryOpen(d.handle(t), nil)
+			assert.ErrorContains(t, err, "another program", "Open with an existing %s", table)
+			assert.ErrorContains(t, err, "Options.Prefix", "Open with an existing %s", table)
 			kind, name, _ := strings.Cut(fmt.Sprintf(table, d.prefix), " ")
 			name, _, _ = strings.Cut(name, " ")
 			_, err = db.Exec("DROP " + kind + " " + name)
@@ -328,19 +314,17 @@ func TestLengthsAreChecked(t *testing.T) {
 		&sqlstore.Options{Owner: strings.Repeat("o", sqlstore.MaxKey-len(account(0)))})
 	err := keeper.Keep(ctx, account(0), []byte("state"))
 	assert.NoError(t, err, "the longest owner that is allowed")
-	if err := keeper.Keep(ctx, account(0)+"m", nil); !errors.Is(err, sqlstore.ErrTooLong) ||
-		!strings.Contains(err.Error(), fmt.Sprint(sqlstore.MaxKey+1, " bytes")) {
-		t.Errorf("an owner that is too long: got %v, want ErrTooLong", err)
-	}
+	err = keeper.Keep(ctx, account(0)+"m", nil)
+	assert.ErrorIs(t, err, sqlstore.ErrTooLong, "an owner that is too long")
+	assert.ErrorContains(t, err, fmt.Sprint(sqlstore.MaxKey+1, " bytes"))
 	for what, r := range map[string]push.Registration{
 		"account": {Account: strings.Repeat("a", sqlstore.MaxKey-1), Key: push.Key{Service: "s", Node: "n"}},
 		"service": {Account: "a", Key: push.Key{Service: strings.Repeat("s", sqlstore.MaxKey-1), Node: "n"}},
 		"node":    {Account: "a", Key: push.Key{Service: "s", Node: strings.Repeat("n", sqlstore.MaxKey-1)}},
 	} {
-		if _, err := d.open(t, nil).Enable(ctx, r, 5); !errors.Is(err, sqlstore.ErrTooLong) ||
-			!strings.Contains(err.Error(), fmt.Sprint(sqlstore.MaxKey+1, " bytes")) {
-			t.Errorf("a %s that is too long: got %v, want ErrTooLong", what, err)
-		}
+		_, err := d.open(t, nil).Enable(ctx, r, 5)
+		assert.ErrorIs(t, err, sqlstore.ErrTooLong, what)
+		assert.ErrorContains(t, err, fmt.Sprint(sqlstore.MaxKey+1, " bytes"), what)
 	}
 }
 

@@ -343,9 +343,7 @@ func (s *agedServer) stop(name string) {
 	began := time.Now()
 	err := s.host.Close(ctx)
 	s.t.Logf("%s: %.2f s", name, time.Since(began).Seconds())
-	if err != nil {
-		s.t.Fatalf("Close: %v", err)
-	}
+	require.NoError(s.t, err, "Close")
 	stored := 0
 	for _, err := range s.database.open(s.t, nil).Kept(s.t.Context()) {
 		require.NoError(s.t, err)

@@ -141,21 +141,19 @@ func TestRetryTimeout(t *testing.T) {
 		} {
 			begin := time.Now()
 			err := call()
-			if took := time.Since(begin); !errors.Is(err, errLocked) || took < retryFor ||
-				took > retryFor+time.Second {
-				t.Errorf("%s: %v after %v", name, err, took)
-			}
+			took := time.Since(begin)
+			assert.ErrorIs(t, err, errLocked, name)
+			assert.GreaterOrEqual(t, took, retryFor, name)
+			assert.LessOrEqual(t, took, retryFor+time.Second, name)
 		}
 		if u.begun < 100 || u.begun > 2000 {
 			t.Errorf("the transaction was tried %d times in %v", u.begun, retryFor)
 		}
 		u.begin = func(_ context.Context, n int) error { return errInjectedHere }
 		begin := time.Now()
-		if err := s.write(context.Background(), "a", nothing); !errors.Is(err, errInjectedHere) ||
-			time.Since(begin) > 0 {
-			t.Errorf("an error that is not transient: got %v after %v, want no retry", err,
-				time.Since(begin))
-		}
+		err := s.write(context.Background(), "a", nothing)
+		assert.ErrorIs(t, err, errInjectedHere)
+		assert.Zero(t, time.Since(begin), "an error that is not transient was retried")
 	})
 }
 
@@ -178,10 +176,8 @@ func TestContextEndsWhileWaiting(t *testing.T) {
 			begin := time.Now()
 			err := call(ctx)
 			cancel()
-			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
-				took > time.Second+maxRetryWait*2 {
-				t.Errorf("%s: %v after %v", name, err, took)
-			}
+			assert.ErrorIs(t, err, context.DeadlineExceeded, name)
+			assert.LessOrEqual(t, time.Since(begin), time.Second+maxRetryWait*2, name)
 			assert.ErrorIs(t, err, errLocked, "%s: the error does not contain the cause", name)
 		}
 		ctx, cancel := context.WithCancel(context.Background())
@@ -191,10 +187,12 @@ func TestContextEndsWhileWaiting(t *testing.T) {
 			return nil
 		})
 		assert.ErrorIs(t, err, context.Canceled, "write with a canceled context")
-		if err := s.retry(ctx, func() error {
+		err = s.retry(ctx, func() error {
 			return context.Canceled
-		}); err == nil || strings.Count(err.Error(), "canceled") != 1 {
-			t.Errorf("the error contains the context's error twice: %v", err)
+		})
+		if assert.Error(t, err) {
+			assert.Equal(t, 1, strings.Count(err.Error(), "canceled"),
+				"%q must contain the context's error once", err)
 		}
 	})
 }
@@ -230,9 +228,10 @@ func TestCommitGrace(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
 			err := s.write(ctx, "a", nothing)
-			if took := time.Since(begin); !errors.Is(err, c.err) || took != c.took ||
-				err != nil && !strings.Contains(err.Error(), c.message) {
-				t.Errorf("%s: %v after %v", name, err, took)
+			assert.ErrorIs(t, err, c.err, name)
+			assert.Equal(t, c.took, time.Since(begin), name)
+			if err != nil {
+				assert.ErrorContains(t, err, c.message, name)
 			}
 			synctest.Wait()
 			if name == "longer" && ended != time.Second+commitGrace {
@@ -283,9 +282,8 @@ func TestOneCallerOfBatchLeaves(t *testing.T) {
 		synctest.Wait()
 		close(first)
 		wg.Wait()
-		if patient != nil || !errors.Is(impatient, context.DeadlineExceeded) {
-			t.Errorf("the waiting caller got %v, the other one %v", patient, impatient)
-		}
+		assert.NoError(t, patient)
+		assert.ErrorIs(t, impatient, context.DeadlineExceeded)
 		if u.commits != 2 {
 			t.Errorf("%d transactions, want 2", u.commits)
 		}
@@ -303,10 +301,8 @@ func TestCommitFails(t *testing.T) {
 		time.AfterFunc(time.Second, func() { close(hold) })
 		for i := range 10 {
 			wg.Go(func() {
-				if err := s.write(context.Background(), fmt.Sprint(i), nothing); !errors.Is(err,
-					errInjectedHere) {
-					t.Errorf("got %v", err)
-				}
+				err := s.write(context.Background(), fmt.Sprint(i), nothing)
+				assert.ErrorIs(t, err, errInjectedHere)
 			})
 		}
 		wg.Wait()
@@ -536,11 +532,10 @@ func TestWithdrawnChanges(t *testing.T) {
 			t.Errorf("%d changes were made in %d transactions, want 3 and 2", made, u.commits)
 		}
 		err := s.write(context.Background(), "later", nothing)
-		if now := s.writer.leftBehind(); err != nil || now.stale != 0 || now.queued != 0 {
-			t.Errorf(
-				"a later write returned %v; the queue has %d changes, %d of them without a caller",
-				err, now.queued, now.stale)
-		}
+		assert.NoError(t, err, "a later write")
+		left := s.writer.leftBehind()
+		assert.Zero(t, left.queued, "changes in the queue")
+		assert.Zero(t, left.stale, "changes without a caller")
 	})
 }
 
@@ -563,9 +558,9 @@ func TestTransactionWithoutCallers(t *testing.T) {
 				ctx, cancel := context.WithTimeout(context.Background(),
 					time.Duration(i+1)*time.Second)
 				defer cancel()
-				if err := s.write(ctx, fmt.Sprint(i), nothing); !errors.Is(err,
-					context.DeadlineExceeded) && i == 0 {
-					t.Error(err)
+				err := s.write(ctx, fmt.Sprint(i), nothing)
+				if i == 0 {
+					assert.ErrorIs(t, err, context.DeadlineExceeded)
 				}
 			})
 			synctest.Wait()
@@ -611,11 +606,9 @@ func TestContextEndsBetweenRetries(t *testing.T) {
 		tries := 0
 		begin := time.Now()
 		err := s.write(ctx, "a", func(context.Context, *tx) error { tries++; return errLocked })
-		if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
-			took != time.Second || tries < 10 {
-			t.Errorf("got %v after %v and %d tries, want DeadlineExceeded after 1 s", err,
-				took, tries)
-		}
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.Equal(t, time.Second, time.Since(begin))
+		assert.GreaterOrEqual(t, tries, 10)
 		time.Sleep(time.Second)
 		if left := s.writer.leftBehind(); left != (leftBehind{}) {
 			t.Errorf("unfinished jobs: %+v", left)
@@ -636,10 +629,8 @@ func TestContextEndsBetweenRetries(t *testing.T) {
 				t.Error("the change was made although its caller had left")
 				return nil
 			})
-			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
-				took > 63*time.Second {
-				t.Errorf("%v after %v", err, took)
-			}
+			assert.ErrorIs(t, err, context.DeadlineExceeded)
+			assert.LessOrEqual(t, time.Since(begin), 63*time.Second)
 		})
 		synctest.Wait()
 		u.mu.Lock()
@@ -671,10 +662,9 @@ func TestContextEndsDuringChange(t *testing.T) {
 				return cause
 			})
 			cancel()
-			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) ||
-				!errors.Is(err, cause) || took != 2*time.Second {
-				t.Errorf("%v after %v", err, took)
-			}
+			assert.ErrorIs(t, err, context.DeadlineExceeded)
+			assert.ErrorIs(t, err, cause)
+			assert.Equal(t, 2*time.Second, time.Since(begin))
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
@@ -682,8 +672,9 @@ func TestContextEndsDuringChange(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			return context.DeadlineExceeded
 		})
-		if err == nil || strings.Count(err.Error(), "deadline") != 1 {
-			t.Errorf("the error contains the context's error twice: %v", err)
+		if assert.Error(t, err) {
+			assert.Equal(t, 1, strings.Count(err.Error(), "deadline"),
+				"%q must contain the context's error once", err)
 		}
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -153,8 +152,8 @@ func TestFailedChangeDoesNotAffectOthers(t *testing.T) {
 			_, err := s.Enable(ctx, registration(account(i), node, 0), 5)
 			if i%10 == 3 {
 				assert.ErrorContains(t, err, "poisoned", "enable %d", i)
-			} else if err != nil {
-				t.Errorf("enable %d: %v", i, err)
+			} else {
+				assert.NoError(t, err, "enable %d", i)
 			}
 		})
 		for i := range n {
@@ -280,9 +279,11 @@ func TestUnchangedEnables(t *testing.T) {
 				for g := range 8 {
 					wg.Go(func() {
 						for i := g; i < n; i += 8 {
-							if before, err := s.Enable(ctx, registration(account(i), name, after),
-								5); err != nil || after > 0 && len(before) != 1 {
-								t.Error(before, err)
+							before, err := s.Enable(ctx, registration(account(i), name, after),
+								5)
+							assert.NoError(t, err)
+							if after > 0 {
+								assert.Len(t, before, 1)
 							}
 						}
 					})
@@ -366,8 +367,8 @@ func TestRemoveWithoutKey(t *testing.T) {
 			if rs := mustList(t, lacking, juliet); len(rs) != 0 {
 				t.Errorf("%s: registrations left for the process without the key: %+v", name, rs)
 			}
-			if len(told) != c.left || c.left > 0 && !errors.Is(told[0], sqlstore.ErrKey) {
-				t.Errorf("%s: reported as unreadable: %v", name, told)
+			if assert.Len(t, told, c.left, name) && c.left > 0 {
+				assert.ErrorIs(t, told[0], sqlstore.ErrKey, name)
 			}
 			if removed := mustRemove(t, lacking, juliet,
 				push.Key{Service: "other.example", Node: elsewhere.Node}); len(removed) != c.left {

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/internal/test/freeport"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -75,9 +76,7 @@ func programDir() (string, error) {
 func New(tb testing.TB, durable bool) *Server {
 	tb.Helper()
 	s, err := create(needPrograms(tb), durable)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	tb.Cleanup(s.remove)
 	return s
 }
@@ -123,9 +122,7 @@ func Shared(tb testing.TB) *Server {
 	defer shared.Unlock()
 	if shared.Server == nil {
 		s, err := create(bin, false)
-		if err != nil {
-			tb.Fatal(err)
-		}
+		require.NoError(tb, err)
 		shared.Server = s
 	}
 	return shared.Server
@@ -186,17 +183,12 @@ func create(bin string, durable bool) (*Server, error) {
 func (s *Server) Standby(tb testing.TB) *Server {
 	tb.Helper()
 	standby, err := prepare(s.bin, s.durable)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	tb.Cleanup(standby.remove)
-	if err := standby.run(filepath.Join(s.bin, "pg_basebackup"), "-D", "data", "-d", s.URL, "-R",
-		"-c", "fast", "--no-sync"); err != nil {
-		tb.Fatal(err)
-	}
-	if err := standby.start(); err != nil {
-		tb.Fatal(err)
-	}
+	err = standby.run(filepath.Join(s.bin, "pg_basebackup"), "-D", "data", "-d", s.URL, "-R",
+		"-c", "fast", "--no-sync")
+	require.NoError(tb, err)
+	require.NoError(tb, standby.start())
 	return standby
 }
 
@@ -210,13 +202,9 @@ func (s *Server) Pooler(tb testing.TB, mode string) string {
 	}
 	skipIfMissing(tb, err)
 	server, err := pgx.ParseConfig(s.URL)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	pooler, err := prepare("", false)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	tb.Cleanup(pooler.remove)
 	settings := fmt.Sprintf(`[databases]
 postgres = host=%s port=%d user=%s dbname=%s
@@ -235,12 +223,8 @@ pool_mode = %s
 		settings += "max_prepared_statements = 0\n"
 	}
 	file := filepath.Join(pooler.Dir, "pgbouncer.ini")
-	if err := os.WriteFile(file, []byte(settings), 0o644); err != nil {
-		tb.Fatal(err)
-	}
-	if err := pooler.serve("TERM", program, file); err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, os.WriteFile(file, []byte(settings), 0o644))
+	require.NoError(tb, pooler.serve("TERM", program, file))
 	return pooler.URL
 }
 
@@ -281,9 +265,7 @@ func (s *Server) run(program string, args ...string) error {
 // Start starts the server again after Stop or Crash.
 func (s *Server) Start(tb testing.TB) {
 	tb.Helper()
-	if err := s.start(); err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, s.start())
 }
 
 func (s *Server) start() error {
@@ -337,9 +319,7 @@ func (s *Server) serve(signal, program string, args ...string) error {
 func (s *Server) Dump(tb testing.TB) []byte {
 	tb.Helper()
 	out, err := exec.Command(filepath.Join(s.bin, "pg_dump"), s.URL).Output()
-	if err != nil {
-		tb.Fatal(err)
-	}
+	require.NoError(tb, err)
 	return out
 }
 
