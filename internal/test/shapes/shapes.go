@@ -69,11 +69,19 @@ func (r Reader) callFor(tb testing.TB, s Shape, size int) func() {
 // CheckLinear makes each stanza ten times as large, and compares the allocated
 // bytes. A product of two sizes would cost a hundred times as much. The limit
 // leaves room for slices, which grow in steps.
+//
+// A valid address is so short that this room can hide its cost for each child.
+// So CheckLinear also compares the stanza with one that has short addresses.
 func (r Reader) CheckLinear(t *testing.T) {
 	for _, s := range Shapes() {
 		small := allocated(r.callFor(t, s, 3000))
 		large := allocated(r.callFor(t, s, 30_000))
 		assert.Less(t, large, 25*small+500_000, s)
+
+		short := Shape(strings.ReplaceAll(string(s), "^", Letter))
+		account := strings.ReplaceAll(string(Account), "^", Letter)
+		withShort := allocated(r(t, account, []byte(short.Text(30_000))))
+		assert.Less(t, large, 2*withShort+500_000, "long addresses in %s", s)
 	}
 }
 
@@ -133,10 +141,19 @@ const (
 	matchAll = `<match profile="urn:xmpp:push2:match:all">`
 )
 
+// These children can cause work that allocates nothing.
+const (
+	manyAttributes       = `<a{ a$="" b$=""}/>`
+	manyDelays           = `{<delay xmlns="urn:xmpp:delay" from="a~" stamp="~"/>}`
+	overlappingFallbacks = `<body>~</body>` + fallback + `{<body/>}</fallback>`
+	similarNamespaces    = `<a xmlns:p="~a" xmlns:q="~b">` +
+		`{<b p:a="" q:a="" p:b="" q:b="" p:c="" q:c="" p:d=""/>}</a>`
+)
+
 var children = []Shape{
 	`{<body>~</body><subject>~</subject><thread/><spoiler xmlns="urn:xmpp:spoiler:0">~</spoiler>}`,
 	`<body>{&gt;'&#10;<![CDATA[~]]>}</body>`,
-	`{<delay xmlns="urn:xmpp:delay" from="a~" stamp="~"/>}`,
+	manyDelays,
 	`{<stanza-id xmlns="urn:xmpp:sid:0" by="a~" id="1~"/>}`,
 	`<stanza-id xmlns="urn:xmpp:sid:0" by="` + Account + `" id="1~"/>` +
 		`{<stanza-id xmlns="urn:xmpp:sid:0" by="a"/>}`,
@@ -156,7 +173,7 @@ var children = []Shape{
 	`<markup xmlns="urn:xmpp:markup:0">{<span><mention xmlns="urn:xmpp:mentions:0" ` +
 		`type="a~" target="~" active="~"/></span>}</markup>`,
 	`{<reply xmlns="urn:xmpp:reply:0" to="a~" id="~"/>}`,
-	`<body>~</body>` + fallback + `{<body/>}</fallback>`,
+	overlappingFallbacks,
 	`{` + fallback + `<body start="1~" end="2~"/></fallback>}`,
 	`<reactions xmlns="urn:xmpp:reactions:0" id="~">{<reaction>~</reaction>}</reactions>`,
 	`{<replace xmlns="urn:xmpp:message-correct:0" id="~"/>}`,
@@ -186,10 +203,11 @@ var children = []Shape{
 	pubsub + `{<affiliation affiliation="none" jid="a"/>}</pubsub>`,
 	`<a xmlns="a~" xmlns:p="b~">{<b/><p:c p:d=""/>}</a>`,
 	`<a xmlns="a~" xmlns:p="a~">{<p:b/>}</a>`,
-	`<a xmlns:p="~a" xmlns:q="~b">{<b p:a="" q:a="" p:b="" q:b="" p:c="" q:c="" p:d=""/>}</a>`,
+	similarNamespaces,
 	`<a xmlns:p="a~"{ p:a$=""}/>`,
 	`{<a/>}`,
-	`<a{ a$="" b$=""}/>`,
+	manyAttributes,
+	`<a{ xmlns:p$="a$" p$:a=""}/>`,
 	`{<` + Letter + `~/>}`,
 }
 

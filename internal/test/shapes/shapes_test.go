@@ -3,8 +3,12 @@ package shapes
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"log/slog"
+	"runtime"
+	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,9 +23,11 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/redact"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/pushlink"
 	"github.com/xmpp-push/push/webpush"
 )
 
@@ -31,6 +37,38 @@ func TestCostIsLinear(t *testing.T) {
 	for name, r := range readers {
 		t.Run(name, r.CheckLinear)
 	}
+}
+
+// TestWorkIsLinear checks the costs that allocations do not show. One large
+// stanza must take about as long as a hundred that are a hundredth of its size.
+func TestWorkIsLinear(t *testing.T) {
+	testenv.Long(t)
+	testenv.Slow(t)
+	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // its work would count too
+	shapes := []Shape{
+		inChat(manyAttributes), inChat(overlappingFallbacks), inChat(similarNamespaces),
+		inNotice(manyDelays),
+	}
+	for _, name := range []string{"ReadStanza", "Envelope"} {
+		for _, s := range shapes {
+			small := leastTime(t, readers[name].callFor(t, s, 10_000))
+			large := leastTime(t, readers[name].callFor(t, s, 1_000_000))
+			assert.Less(t, large, 6*100*small+50*time.Millisecond, "%s of %s", name, s)
+		}
+	}
+}
+
+// leastTime returns the processor time of the fastest of three calls. It does
+// not include the time for which a busy machine lets the test wait.
+func leastTime(t *testing.T, call func()) time.Duration {
+	var times []time.Duration
+	for range 3 {
+		runtime.GC()
+		began := testenv.ProcessorTime(t)
+		call()
+		times = append(times, testenv.ProcessorTime(t)-began)
+	}
+	return slices.Min(times)
 }
 
 func BenchmarkShapes(b *testing.B) {
@@ -54,6 +92,7 @@ var readers = map[string]Reader{
 	"ParseRequest": ofText(func(account string, data []byte) {
 		_, _ = new(webpush.Publisher).ParseRequest(push.SessionID{Account: account}, data)
 	}),
+	"ArchiveID": ofText(func(account string, data []byte) { push.ArchiveID(account, data) }),
 	"AddStanzaID": ofText(func(account string, data []byte) {
 		pushhost.AddStanzaID(data, account, "a1")
 	}),
@@ -64,6 +103,7 @@ var readers = map[string]Reader{
 	"element.Reader": ofText(func(_ string, data []byte) {
 		_, _ = element.NewReader(bytes.NewReader(data)).Next()
 	}),
+	"Forward": forward,
 	"ReadStanza": ofTokens(func(_ string, e pushhost.Tokens) {
 		_, _ = push.ReadStanza("", e.TokenReader())
 	}),
@@ -85,6 +125,18 @@ var readers = map[string]Reader{
 	"FromClient": ofHost(func(_ *pushhost.Host, s *pushhost.Session, e pushhost.Element) {
 		s.FromClient(e)
 	}),
+}
+
+// forward runs the code with which a Link rewrites requests and replies. The
+// Link sends nothing, because the account is not on its domain.
+func forward(tb testing.TB, account string, data []byte) func() {
+	link, err := pushlink.New(pushlink.Config{
+		Domain:      "example.org",
+		Certificate: func() (*tls.Certificate, error) { return new(double.Certificate()), nil },
+	})
+	require.NoError(tb, err)
+	tb.Cleanup(func() { link.Close() })
+	return func() { _, _ = link.Forward(tb.Context(), account, data) }
 }
 
 func ofText(read func(account string, data []byte)) Reader {
