@@ -327,13 +327,7 @@ func TestDifferential(t *testing.T) {
 				Host: "example.com", Publisher: acceptAll, Policy: policy, Observer: one.observer(),
 			})
 			require.NoError(t, err)
-			for _, ev := range events {
-				if away, ok := ev.(whileAway); ok {
-					ev = away.Event
-				}
-				_, err := e.Handle(t.Context(), ev)
-				require.NoError(t, err)
-			}
+			playOnEngine(t, events, e)
 			conn := restrictedConn(t)
 			nodes := playOnThree(t, events, func(i int) *Node {
 				return join(t, conn, fmt.Sprint("n", i), acceptAll, func(c *Config) {
@@ -360,6 +354,21 @@ func TestDifferential(t *testing.T) {
 	}
 }
 
+// playOnEngine passes the events to e, and sets whileAway.want.
+func playOnEngine(t *testing.T, events []push.Event, e *push.Engine) {
+	for _, ev := range events {
+		away, isAway := ev.(*whileAway)
+		if isAway {
+			ev = away.Event
+		}
+		_, err := e.Handle(t.Context(), ev)
+		require.NoError(t, err)
+		if isAway {
+			away.want = julietsSessions(t, e)
+		}
+	}
+}
+
 // playOnThree starts three nodes, and passes each event to a random one.
 func playOnThree(t *testing.T, events []push.Event, start func(int) *Node) []*Node {
 	nodes := []*Node{start(0), start(1), start(2)}
@@ -368,7 +377,7 @@ func playOnThree(t *testing.T, events []push.Event, start func(int) *Node) []*No
 	home := map[push.SessionID]int{oldPhone: 0, sleepingTablet: 0}
 	for _, ev := range events {
 		id := ev.Subject()
-		if away, ok := ev.(whileAway); ok {
+		if away, ok := ev.(*whileAway); ok {
 			require.NoError(t, closeWithin(t, nodes[0], time.Minute))
 			areLost := func() bool { return len(julietsSessions(t, nodes[1])) == 0 }
 			require.Eventually(t, areLost, time.Minute, 50*time.Millisecond)
@@ -378,6 +387,7 @@ func playOnThree(t *testing.T, events []push.Event, start func(int) *Node) []*No
 			for _, ev := range away.kept {
 				handle(t, nodes[0], ev)
 			}
+			assert.ElementsMatch(t, away.want, julietsSessions(t, nodes[0]))
 			continue
 		}
 		n := r.IntN(3)
@@ -395,7 +405,8 @@ func playOnThree(t *testing.T, events []push.Event, start func(int) *Node) []*No
 // keeps running.
 type whileAway struct {
 	push.Event
-	kept []push.Event // with which the node's server restores its sessions
+	kept []push.Event         // with which the node's server restores its sessions
+	want []push.SessionStatus // the sessions that the Engine has afterwards
 }
 
 // These sessions are on the first node.
@@ -405,8 +416,8 @@ var (
 )
 
 // comingBackTwice returns a story in which Juliet's phone logs in while the
-// node of its old session is away. Her tablet sleeps in a room on that node.
-// TestNodeComesBack in package parity also lets a node hang.
+// node of its old session is away. Her tablet sleeps in a room on that node,
+// with "do not disturb". TestNodeComesBack in package parity lets a node hang.
 func comingBackTwice() []push.Event {
 	dnd := push.SessionPresence{Session: sleepingTablet, DoNotDisturb: true}
 	list := []push.Event{
@@ -427,12 +438,16 @@ func comingBackTwice() []push.Event {
 		list = append(list,
 			push.SessionOpen{Session: oldPhone, Client: "phone"},
 			push.PushEnable{Session: oldPhone, Key: phone},
-			whileAway{Event: push.SessionOpen{Session: session(id), Client: "phone"}, kept: kept},
+			&whileAway{Event: push.SessionOpen{Session: session(id), Client: "phone"}, kept: kept},
 			push.HibernationStart{Session: oldPhone},
 			push.StanzaQueued{Session: oldPhone, Stanza: message(id).Stanza},
 			push.StanzaQueued{Session: sleepingTablet, Stanza: message(id).Stanza},
+			// Only the room keeps the tablet's session extended after an alert.
+			push.SessionPresence{Session: sleepingTablet},
+			push.StanzaQueued{Session: sleepingTablet, Stanza: message("alert" + id).Stanza},
 			push.SessionClose{Session: oldPhone},
-			push.SessionClose{Session: session(id)})
+			push.SessionClose{Session: session(id)},
+			dnd)
 	}
 	return list
 }
