@@ -99,6 +99,9 @@ func mayBeOwnLine(st *push.Stanza) bool {
 
 // spareAnswers keeps a late message of the user from reading its chat, because
 // an answer may have overtaken it. A marker still reads up to its target.
+//
+// Limit: The earlier messages of the chat stay unread too. If a node's clock is
+// slow by lateAfter, that holds for all messages that she sends through it.
 func (d *Decided) spareAnswers() {
 	if d.isLate() {
 		d.Event = redact.Stanzas(d.Event, func(st *push.Stanza) { st.Automatic = true })
