@@ -28,8 +28,10 @@ func (s *Session) enqueue(out *outgoing) {
 	switch {
 	case !s.disconnected && !s.queue.isLate():
 		if st := &out.stanza; st.Content == push.ContentCallEnd && !st.Held && !st.History {
-			s.extra().callEnd = e.message
-			s.account.tickBy(e.sent + callEndTimeout)
+			s.extra().callEnd = &callEnd{message: e.message}
+			if !s.account.host.seesRequests.Load() {
+				s.awaitCallEnd()
+			}
 		}
 	case e.message != nil && !e.isResult():
 		s.reportMessage(out.stanza)
@@ -59,6 +61,7 @@ func (s *Session) appendEntry(e entry) {
 func (s *Session) expectAck() {
 	s.queue.awaitAll()
 	s.startDeadline()
+	s.awaitCallEnd()
 }
 
 // startDeadline gives the client AckTimeout to do what it was asked to do,
@@ -164,27 +167,36 @@ func (s *Session) checkQueue(now time.Duration) {
 	}
 }
 
-// callEndTimeout replaces Host.AckTimeout for a message that ends a call. If
-// the connection is dead, the device rings until that message is reported.
-const callEndTimeout = time.Second
+// callEnd is the newest message to a connected client that ends a call. If the
+// connection is dead, the device rings until that message is reported.
+type callEnd struct {
+	message *message
+	due     time.Duration // zero until the server asks for an acknowledgement
+}
 
-// checkCallEnd reports the newest end of a call if its acknowledgement is late.
-// The client keeps its time for the other entries.
+// awaitCallEnd gives the client one second to acknowledge the end of a call.
+func (s *Session) awaitCallEnd() {
+	if end := s.peek().callEnd; end != nil && end.due == 0 {
+		end.due = s.account.host.now() + time.Second
+		s.account.tickBy(end.due)
+	}
+}
+
+// checkCallEnd reports the end of a call if its acknowledgement is late. The
+// client keeps its time for the other entries.
 func (s *Session) checkCallEnd(now time.Duration) {
-	m := s.peek().callEnd
-	if m == nil {
+	end := s.peek().callEnd
+	if end == nil {
 		return
 	}
-	entries := s.queue.all()
-	i := s.queue.indexOf(m)
-	if i >= 0 && s.queue.isCounting() && s.queue.dueAt() != 0 {
-		if !s.account.isDue(entries[i].sent+callEndTimeout, now) {
-			return
-		}
-		entries[i].isOld = true
-		s.report(entries[i:i+1], s.ackDelayed, rankCall)
+	i := s.queue.indexOf(end.message)
+	// Without a deadline, the queue has been reported or needs no acknowledgement.
+	if i < 0 || s.queue.dueAt() == 0 {
+		s.extras.callEnd = nil
+	} else if s.account.isDue(end.due, now) {
+		s.extras.callEnd = nil
+		s.report(s.queue.all()[i:i+1], s.ackDelayed, rankCall)
 	}
-	s.extras.callEnd = nil
 }
 
 // receipt is a message that the client has received lately. A cluster needs

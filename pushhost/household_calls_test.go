@@ -96,6 +96,19 @@ func TestOnlyAnUnseenCallIsMissed(t *testing.T) {
 	}
 }
 
+// Siskin ignores the call in its session, also if it acknowledges it late.
+func TestAcknowledgedMissedCallAlertsSiskin(t *testing.T) {
+	inHousehold(t, push.Config{}, asSiskin, func(h *household) {
+		h.beginOutage()
+		h.romeoCalls()
+		time.Sleep(10 * time.Second)
+		h.romeoHangsUp()
+		h.phone.ackAll()
+		h.endOutage()
+		require.Equal(h, "important", h.kinds(time.Hour))
+	})
+}
+
 func TestRingingPhoneGetsTheEnd(t *testing.T) {
 	stories := map[string]func(h *household){
 		"its connection dies": func(h *household) {
@@ -141,22 +154,52 @@ func TestRingingPhoneGetsTheEnd(t *testing.T) {
 
 // The woken app has connected, and gets a text and the end in its session.
 func TestUnacknowledgedEndIsPushedSoon(t *testing.T) {
-	for acknowledges, want := range map[bool]string{true: "", false: "plain+end"} {
+	request := el(`<r xmlns="urn:xmpp:sm:3"/>`)
+	for _, tt := range []struct {
+		asksLate, acknowledges bool
+		want                   string
+	}{
+		{want: "plain+end"},
+		{acknowledges: true},
+		{asksLate: true, want: "plain+end"},
+		{asksLate: true, acknowledges: true},
+	} {
 		inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+			if tt.asksLate {
+				h.desk.ToClient(request) // the Host learns that it sees requests
+			}
 			h.phone.Disconnected()
 			h.romeoCalls()
 			h.phone.resume()
 			require.Equal(h, "urgent", h.kinds(5*time.Second))
 			h.from("nurse", "1", hello)
 			h.romeoHangsUp()
+			if tt.asksLate {
+				time.Sleep(5 * time.Second)
+				h.phone.ToClient(request)
+			}
 			require.Empty(h, h.kinds(900*time.Millisecond))
-			if acknowledges {
+			if tt.acknowledges {
 				h.phone.ackAll()
 			}
-			require.Equal(h, want, h.kinds(time.Second))
+			require.Equal(h, tt.want, h.kinds(time.Second))
 			require.Empty(h, h.kinds(20*time.Second), "the text keeps its AckTimeout")
 		})
 	}
+}
+
+// Juliet calls from her desktop, which is slow to acknowledge Romeo's answer.
+func TestLateEndKeepsTheGrace(t *testing.T) {
+	cfg := push.Config{Policy: push.Policy{Grace: 2 * time.Minute}}
+	inHousehold(t, cfg, asPlainApp, func(h *household) {
+		h.phone.Close()
+		h.toRomeo("1", callStep("propose"))
+		h.desk.get(el(`<message type="chat" from="romeo@example.net/a">%s</message>`,
+			callStep("proceed")))
+		time.Sleep(2 * time.Second)
+		h.from("nurse", "2", hello)
+		require.Empty(h, h.kinds(30*time.Second))
+	})
 }
 
 // The call rings only through the session, whose connection then dies.

@@ -133,6 +133,22 @@ func TestPassedOnCopyIsSilentAfterARestart(t *testing.T) {
 	})
 }
 
+// The phone's connection is dead, and a later text has alerted it.
+func TestPassedOnCopyRepeatsNoAlert(t *testing.T) {
+	inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+		laptop := h.login("laptop")
+		m := h.chat("1", laptop)
+		h.phone.get(m)
+		h.phone.ackAll()
+		h.from("nurse", "2", hello)
+		require.Equal(h, "important", h.kinds(time.Minute))
+		laptop.Close()
+		h.phone.get(withChild(m, serverDelay))
+		h.phone.Disconnected()
+		require.Empty(h, h.kinds(time.Minute))
+	})
+}
+
 // A replaced queue is stored offline, and the new session never gets it.
 func TestReplacedQueueAlertsFromStorage(t *testing.T) {
 	ends := []func(*pushhost.Session){

@@ -127,9 +127,21 @@ func (e *entry) mayBeFromStorage() bool {
 	return isParsed && e.mayAlert && e.message != nil && e.message.id != "" && !e.message.reported
 }
 
-// markPassedOn keeps the entry's stanza st from reading its chat, if it is the
-// copy of the user's old message from an ended session.
+// reportReceived is called before st, a second copy of m, is queued. After a
+// restart, only the Engine can know that the client has acknowledged the first.
+// For a connected client, the event would be a false sign of life.
+func (s *Session) reportReceived(m *message, st *push.Stanza) {
+	if s.disconnected && st.Class == push.ClassImportant && s.queue.indexOf(m) < 0 {
+		ev := push.Acknowledged{Session: s.ID(), IDs: []string{st.ID}}
+		s.account.post(step{event: ev, rank: rankYields})
+	}
+}
+
+// markPassedOn changes the entry's stanza st if it comes from an ended session.
+// A second copy is no news, and the user's old message reads nothing.
 func (e *entry) markPassedOn(st *push.Stanza) {
+	isSecondCopy := e.message != nil && !e.mayAlert && mayAlert(st) // see entryOfCopy
+	st.History = st.History || isSecondCopy
 	st.Automatic = st.Automatic || e.doubtful && st.Content == push.ContentSent
 }
 
