@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270101081236-12bf623e0cbb
+	github.com/xmpp-push/push v0.0.0-20270101091855-cbffeebda8fd
 )
 
 require (
