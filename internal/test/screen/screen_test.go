@@ -74,6 +74,9 @@ func TestMain(m *testing.M) {
 	// These settings only save time.
 	runtime.GOMAXPROCS(1)
 	debug.SetGCPercent(400)
+	// An Engine contains a sync.Pool, so it outlasts one collection. Without a
+	// limit, each collection would therefore allow a larger heap than the last.
+	debug.SetMemoryLimit(512 << 20)
 	m.Run()
 }
 
