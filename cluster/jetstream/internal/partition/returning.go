@@ -18,6 +18,8 @@ import (
 //   - A session counts as the newest if the State does not know it. It may have
 //     begun while its node was cut off, or have been lost for longer than
 //     timing.Lost. So does a session that was resumed on the cut-off node.
+//   - The log does not say when a session was hibernated on a cut-off node. If a
+//     newer session has ended during the outage, the wrong one can be bound.
 //   - If the session was resumed on another node while its own node counted as
 //     dead, the returning node pulls it back. It then has the state that this
 //     node reports, until the client connects again.
@@ -50,6 +52,10 @@ func (s *State) completeSession(a *account, ev push.SessionRestored, d *Decided,
 			return
 		}
 		known = a.describe(s.now, *h, status)
+	}
+	if a.rivalOf(known.Session, s.now) == nil {
+		// The newer session may have ended while this one was still connected.
+		known.Session.Superseded = a.isSuperseded(known, nil)
 	}
 	known.Session.Hibernated = ev.Hibernated
 	known.Session.Extended = ev.Extended
@@ -139,6 +145,23 @@ func (a *account) noteResumed(d *Decided) {
 	for _, l := range a.lost {
 		if l.Claim >= a.ClaimNumber(ev.Session.ID) {
 			a.SetClaimNumber(ev.Session.ID, l.Claim+1)
+		}
+	}
+}
+
+// supersedeLost marks the lost, hibernated sessions whose registration d has
+// bound to a newer session. They do not get it back when that session ends.
+func (a *account) supersedeLost(d *Decided) {
+	if len(d.Decision.Changes) == 0 {
+		return
+	}
+	for i, l := range a.lost {
+		if !l.Session.Hibernated || l.Claim == 0 {
+			continue
+		}
+		rival := a.rivalOf(l.Session, d.At)
+		if rival != nil && a.ClaimNumber(rival.ID) > l.Claim {
+			a.lost[i].Session.Superseded = true
 		}
 	}
 }
