@@ -81,6 +81,7 @@ func TestFirefox(t *testing.T) {
 	f.closeBanners()
 
 	missCalls(f, service, romeo)
+	rejectOnLaptop(f, service, server.logInOn(t, "laptop", "juliet", "balcony"), romeo)
 
 	f.goTo(page)
 	reuseCallIDs(f, romeo)
@@ -109,6 +110,8 @@ func TestCallsInExamplePage(t *testing.T) {
 	f.goTo("about:blank")
 	awaitSessionEnd(t, server.inspector)
 	missCalls(f, service, romeo)
+	laptop := server.logInOn(t, "laptop", "juliet", "balcony")
+	rejectOnLaptop(f, service, laptop, romeo)
 
 	// She opens the page while Romeo calls three times. The push service is slow
 	// with a fourth call. From then on, only the page learns of the ends.
@@ -133,7 +136,6 @@ func TestCallsInExamplePage(t *testing.T) {
 	f.awaitBanners(incomingCall, incomingCall)
 
 	// She takes one call on her laptop, and refuses the other.
-	laptop := server.logIn(t, "juliet", "balcony")
 	tell(t, laptop, "romeo@localhost/web", endCall("proceed", "taken"))
 	f.awaitBanners(incomingCall)
 	tell(t, laptop, "romeo@localhost/web", endCall("reject", "refused"))
@@ -183,6 +185,20 @@ func missCalls(f *firefox, service *autopush, romeo *peer.Client) {
 	f.awaitBanners(incomingCall)
 	tellJuliet(f.t, romeo, endCall("retract", "c4"))
 	f.awaitBanners(missedCall)
+	f.closeBanners()
+}
+
+// rejectOnLaptop checks that a call does not ring if Juliet's <reject/> arrives
+// first. She sends that to her own account, so it does not name the caller.
+func rejectOnLaptop(f *firefox, service *autopush, laptop, romeo *peer.Client) {
+	held := service.hold()
+	tellJuliet(f.t, romeo, propose("rejected"))
+	call := receive(f.t, held, "the call")
+	tellJuliet(f.t, laptop, endCall("reject", "rejected"))
+	end := receive(f.t, held, "the end of the call")
+	service.release(f.t, end, call)
+	tellJuliet(f.t, romeo, "<body>Good night</body>")
+	f.awaitBanners("juliet@localhost: The call is over", "romeo@localhost: Good night")
 	f.closeBanners()
 }
 
@@ -256,10 +272,14 @@ func serveManual(t *testing.T) string {
 }
 
 func (s webServer) logIn(t *testing.T, user, password string) *peer.Client {
+	return s.logInOn(t, "web", user, password)
+}
+
+func (s webServer) logInOn(t *testing.T, resource, user, password string) *peer.Client {
 	conn, err := net.Dial("tcp", s.clients)
 	require.NoError(t, err)
 	c, err := peer.Connect(conn,
-		peer.Login{Domain: "localhost", User: user, Password: password, Resource: "web"})
+		peer.Login{Domain: "localhost", User: user, Password: password, Resource: resource})
 	require.NoError(t, err)
 	t.Cleanup(c.Drop)
 	return c

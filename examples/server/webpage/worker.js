@@ -6,7 +6,7 @@ const calls = new BroadcastChannel('calls');
 
 /**
  * A Summary is a push message, with its time of arrival in milliseconds.
- * @typedef {{type?: string, title: string, time: number}} Summary
+ * @typedef {{type?: string, title: string, to?: string, time: number}} Summary
  */
 
 /**
@@ -19,7 +19,8 @@ const calls = new BroadcastChannel('calls');
  */
 function hasOvertaken(shown, call) {
   if (shown?.type !== 'call-end') return false;
-  return shown.title === call.title && call.time - shown.time < 60_000;
+  // If the user sends the end to her own account, it does not name the caller.
+  return [call.title, call.to].includes(shown.title) && call.time - shown.time < 60_000;
 }
 
 self.addEventListener('push', event => {
