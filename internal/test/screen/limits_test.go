@@ -49,6 +49,11 @@ var limits = map[string]limit{
 		file:  "account_calls.go",
 		words: "An alert hides an end that is tried again",
 	},
+	"rings on: the call's publish has failed, and the session had the call": {
+		story: "plain asleep busy: call resumes-noack dies laptop-proceeds",
+		file:  "account_calls.go",
+		words: "an app that rings for the call in its session gets the end late or never",
+	},
 	"ring: again, after a missing reply": {
 		story: "plain asleep mute: call",
 		file:  "docs/guarantees.md",

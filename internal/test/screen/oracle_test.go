@@ -195,6 +195,8 @@ func (s *screen) ringsOnKind(call *news) string {
 		return "rings on: another call hides the end"
 	case end.hiddenBy != nil && s.hasFailedSince(call.ended):
 		return "rings on: an alert hides the end that is tried again"
+	case !s.view(call.sent).rang && s.hasFailedSince(call.sent):
+		return "rings on: the call's publish has failed, and the session had the call"
 	}
 	return "rings on"
 }
