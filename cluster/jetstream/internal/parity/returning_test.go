@@ -29,6 +29,34 @@ func TestNodeComesBack(t *testing.T) {
 	})
 }
 
+// The tablet was set up from the phone's backup, so it has the same client ID.
+// Its login must not leave the sleeping phone unbound.
+func TestTwinLogsInDuringOutage(t *testing.T) {
+	both(t, func(w *world) {
+		cfg := push.Config{Policy: push.Policy{MinInterval: -1}}
+		w.start(cfg)
+		n := newThirdNode(w, cfg)
+		p := push.SessionID{Account: juliet, ID: "p"}
+		tab := push.SessionID{Account: juliet, ID: "t"}
+		n.raise(push.SessionOpen{Session: p, Client: "app", JID: juliet + "/phone"},
+			push.PushEnable{Session: p, Key: phone}, push.HibernationStart{Session: p})
+		n.kept = []push.Event{push.SessionRestored{
+			Session: p, Client: "app", JID: juliet + "/phone", Hibernated: true, Extended: true,
+		}}
+		n.restart(func() {
+			w.until("the session is lost", func() bool {
+				return !w.isCluster() || len(w.inspect(juliet).Sessions) == 0
+			})
+			w.raise(push.SessionOpen{Session: tab, Client: "app", JID: juliet + "/tablet"})
+			key := push.Key{Service: phone.Service, Node: "tablet"}
+			w.raise(push.PushEnable{Session: tab, Key: key})
+		})
+		n.raise(push.StanzaQueued{Session: p, Stanza: message(juliet, "1").Stanza})
+		w.settle()
+		require.Len(w, w.service.Take(), 1)
+	})
+}
+
 // comeBackTwice plays a story of three phones on a node that goes away.
 // Juliet's logs in elsewhere, the nurse's sleeps in a room, and Tybalt's has
 // the presence "do not disturb".

@@ -160,7 +160,15 @@ func (a *account) supersedeLost(d *Decided) {
 			continue
 		}
 		rival := a.rivalOf(l.Session, d.At)
-		if rival != nil && a.ClaimNumber(rival.ID) > l.Claim {
+		if rival == nil || a.ClaimNumber(rival.ID) <= l.Claim {
+			continue
+		}
+		// Another device with the same client ID has the registration only
+		// until it enables its own. So its PushEnable decides.
+		h := a.location(rival.ID)
+		mayBeTwin := rival.Client != "" && h != nil && h.JID != l.Session.JID
+		enable, _ := d.Event.(push.PushEnable)
+		if !mayBeTwin || enable.Session.ID == rival.ID {
 			a.lost[i].Session.Superseded = true
 		}
 	}
