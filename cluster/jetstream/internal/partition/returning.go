@@ -18,8 +18,8 @@ import (
 //   - A session counts as the newest if the State does not know it. It may have
 //     begun while its node was cut off, or have been lost for longer than
 //     timing.Lost. So does a session that was resumed on the cut-off node.
-//   - The log does not say when a session was hibernated on a cut-off node. If a
-//     newer session has ended during the outage, the wrong one can be bound.
+//   - If a newer session ends during the outage, a hibernated session can get
+//     the registration back, even from an older session that is connected.
 //   - If the session was resumed on another node while its own node counted as
 //     dead, the returning node pulls it back. It then has the state that this
 //     node reports, until the client connects again.
@@ -145,31 +145,6 @@ func (a *account) noteResumed(d *Decided) {
 	for _, l := range a.lost {
 		if l.Claim >= a.ClaimNumber(ev.Session.ID) {
 			a.SetClaimNumber(ev.Session.ID, l.Claim+1)
-		}
-	}
-}
-
-// supersedeLost marks the lost, hibernated sessions whose registration d has
-// bound to a newer session. They do not get it back when that session ends.
-func (a *account) supersedeLost(d *Decided) {
-	if len(d.Decision.Changes) == 0 {
-		return
-	}
-	for i, l := range a.lost {
-		if !l.Session.Hibernated || l.Claim == 0 {
-			continue
-		}
-		rival := a.rivalOf(l.Session, d.At)
-		if rival == nil || a.ClaimNumber(rival.ID) <= l.Claim {
-			continue
-		}
-		// Another device with the same client ID has the registration only
-		// until it enables its own. So its PushEnable decides.
-		h := a.location(rival.ID)
-		mayBeTwin := rival.Client != "" && h != nil && h.JID != l.Session.JID
-		enable, _ := d.Event.(push.PushEnable)
-		if !mayBeTwin || enable.Session.ID == rival.ID {
-			a.lost[i].Session.Superseded = true
 		}
 	}
 }

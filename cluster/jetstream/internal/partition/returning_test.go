@@ -36,8 +36,8 @@ func TestNewestSessionStaysBound(t *testing.T) {
 		"older than push":        {"open a1, login b1, busy a1, back a", "b1"},
 		"older, and both lost":   {"open a1, login a2, busy a1, down a, back a", "a2"},
 
-		"replaced while lost": {
-			"login a1, login b1, sleep b1, down b, login a2, close a2, back b", "a1",
+		"it sleeps, and the newest ends": {
+			"login a1, login b1, login a2, down b, unlogged sleep b1, close a2, back b", "a1",
 		},
 		"it ends, and the older one sleeps": {
 			"login a1, down a, login b1, back a, down a, close b1, unlogged sleep a1, back a", "a1",
