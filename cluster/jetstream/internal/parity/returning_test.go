@@ -57,6 +57,37 @@ func TestTwinLogsInDuringOutage(t *testing.T) {
 	})
 }
 
+// The tablet has the phone's client ID, and has turned push off. When its node
+// comes back, it must not take the phone's registration.
+func TestTwinWithoutPushComesBack(t *testing.T) {
+	both(t, func(w *world) {
+		cfg := push.Config{Policy: push.Policy{MinInterval: -1}}
+		w.start(cfg)
+		n := newThirdNode(w, cfg)
+		p := push.SessionID{Account: juliet, ID: "p"}
+		w.raise(push.SessionOpen{Session: p, Client: "app", JID: juliet + "/phone"})
+		w.raise(push.PushEnable{Session: p, Key: phone})
+
+		tab := push.SessionID{Account: juliet, ID: "t"}
+		key := push.Key{Service: phone.Service, Node: "tablet"}
+		n.raise(push.SessionOpen{Session: tab, Client: "app", JID: juliet + "/tablet"},
+			push.PushEnable{Session: tab, Key: key}, push.PushDisable{Session: tab, Key: key},
+			push.HibernationStart{Session: tab})
+		n.kept = []push.Event{push.SessionRestored{
+			Session: tab, Client: "app", JID: juliet + "/tablet", Hibernated: true,
+		}}
+		n.restart(func() {
+			w.until("the session is lost", func() bool {
+				return !w.isCluster() || len(w.inspect(juliet).Sessions) == 1
+			})
+		})
+		w.raise(push.HibernationStart{Session: p})
+		w.raise(push.StanzaQueued{Session: p, Stanza: message(juliet, "1").Stanza})
+		w.settle()
+		require.Len(w, w.service.Take(), 1)
+	})
+}
+
 // comeBackTwice plays a story of three phones on a node that goes away.
 // Juliet's logs in elsewhere, the nurse's sleeps in a room, and Tybalt's has
 // the presence "do not disturb".

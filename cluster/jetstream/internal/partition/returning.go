@@ -124,6 +124,11 @@ func (a *account) rivalOf(ev push.SessionRestored, now time.Time) *push.SessionS
 // isSuperseded reports whether the session l must return without being bound.
 // The argument rival is the result of rivalOf.
 func (a *account) isSuperseded(l lostSession, rival *push.SessionStatus) bool {
+	// A session that had no registration must not take one. Its rival may be
+	// another device with the same client ID.
+	if rival != nil && !l.Session.IsBound {
+		return true
+	}
 	if rival != nil && a.ClaimNumber(rival.ID) >= l.Claim {
 		return true
 	}
