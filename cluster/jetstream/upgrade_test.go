@@ -23,7 +23,7 @@ import (
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
-	old := programOf(t, cmp.Or(os.Getenv("PUSH_CLUSTER_OLD"), "a79a6378"))
+	old := programOf(t, cmp.Or(os.Getenv("PUSH_CLUSTER_OLD"), "0efce778"))
 	for _, p := range f.procs {
 		p.cfg.Program = old
 	}
