@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/probe"
 )
 
@@ -20,6 +21,9 @@ type namedCheck struct {
 	play func(c *check)
 	// If the server lacks what a check needs, the check is skipped.
 	needsArchive, needsResumption bool
+	// If onlyHints is set, a misuse that first occurs in the check is a hint,
+	// even one of package pushhost.
+	onlyHints bool
 }
 
 var checks = []namedCheck{
@@ -36,6 +40,14 @@ var checks = []namedCheck{
 	{
 		name: "an app resumes while its old connection is open",
 		play: checkTakeover, needsResumption: true,
+	},
+	{
+		name: "an app is in the background",
+		play: checkInactive, needsResumption: true, onlyHints: true,
+	},
+	{
+		name: "a contact writes to a resource that has logged out",
+		play: checkFormerResource, onlyHints: true,
 	},
 	// This check is the last, because a server may refuse all later logins.
 	{name: "a stranger poses as the push service", play: checkFrom},
@@ -88,6 +100,7 @@ func (s *story) playCheck(next namedCheck) {
 		s.skip(causeUnresumable)
 		return
 	}
+	before := s.misuseKinds()
 	c := &check{story: s, alerted: make(map[string]bool)}
 	s.clients.attempt(func() {
 		c.phone = c.logIn("juliet", "phone")
@@ -96,6 +109,9 @@ func (s *story) playCheck(next namedCheck) {
 	})
 	for len(c.devices) > 0 {
 		s.clients.attempt(func() { c.logOut(c.devices[0]) })
+	}
+	if next.onlyHints {
+		s.hintedMisuses = append(s.hintedMisuses, s.misuseKindsSince(before)...)
 	}
 }
 
@@ -468,10 +484,7 @@ func checkBlocked(c *check) {
 // old connection ends afterwards. The server may refuse such a resumption.
 func checkTakeover(c *check) {
 	before := c.misuseKinds()
-	defer func() {
-		isOld := func(kind string) bool { return slices.Contains(before, kind) }
-		c.takeoverMisuses = slices.DeleteFunc(c.misuseKinds(), isOld)
-	}()
+	defer func() { c.takeoverMisuses = c.misuseKindsSince(before) }()
 
 	old := c.phone.session
 	old.Abandon()
@@ -499,6 +512,9 @@ func checkTakeover(c *check) {
 // that the session does not outlive the test. An expiry can take long, so the
 // phone first tries to resume and log out. That fails if the server accepts a
 // resumption ID for only one try.
+//
+// Limit: Without ClientConfig.Expire, the session then stays behind, unless the
+// server replaces it at a login with the same resource.
 func (c *check) endRefusedSession() {
 	for range 2 {
 		if err := c.phone.tryLogin(); err == nil {
@@ -553,6 +569,27 @@ func (c *check) writeWithLatency() bool {
 	defer c.phone.limit(maxWait)()
 	c.phone.check("acknowledging", c.phone.session.Ack())
 	return isDelivered
+}
+
+// checkFormerResource lets Romeo answer to the full JID that the phone had. The
+// server must store that message, or return an error (RFC 6121 §8.5.3.2.1).
+func checkFormerResource(c *check) {
+	isError := func(e *element.Element) bool {
+		return e.Name.Local == "message" && e.Get("type") == "error"
+	}
+	romeo := c.logIn("romeo", "laptop")
+	c.logOut(c.phone)
+	c.writeTo(romeo, c.phone.JID(), body)
+	for range maxWait / quietTime {
+		if romeo.receivesFunc(settleTime, isError) || c.rings(quietTime) {
+			return
+		}
+	}
+	c.write(romeo, body) // if this is silent too, the silence has another cause
+	if c.rings(quietTime) {
+		c.hint("a chat message to the full JID of a phone that has logged out does not ring; " +
+			"treat it like one to the bare JID")
+	}
 }
 
 // checkFrom lets a client send the notice with which a push service removes a

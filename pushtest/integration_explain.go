@@ -31,7 +31,8 @@ func (s *story) explain(created probe.Created) {
 	case misused || s.isExplained || hasStreamErrors && s.clients.hasUnexpectedError():
 	case s.wrongPushes && s.usesPushhost():
 		s.t.Errorf("check that the server calls Message for each message, also of rooms, " +
-			"and sends <r/> after each message and after a resumption")
+			"sends <r/> after each message and after a resumption, " +
+			"and counts all stanzas in its own queue, including replies to IQs")
 	}
 }
 
@@ -113,6 +114,8 @@ func (s *story) checkMisuses(created probe.Created) (found bool) {
 			isOfTakeover := slices.Contains(s.takeoverMisuses, m.Kind)
 			switch {
 			case isOfTakeover && s.ringsAfterTakeover: // the check has named the cause
+			case slices.Contains(s.hintedMisuses, m.Kind):
+				s.hint(text)
 			case !isOfTakeover && !s.isOnlyInChecks(e, m.Kind):
 				s.t.Errorf("%s", text)
 				found = true
@@ -153,6 +156,13 @@ func (s *story) misuseKinds() []string {
 		add(e)
 	}
 	return kinds
+}
+
+// misuseKindsSince returns the kinds that an earlier result of misuseKinds
+// lacks.
+func (s *story) misuseKindsSince(before []string) []string {
+	isOld := func(kind string) bool { return slices.Contains(before, kind) }
+	return slices.DeleteFunc(s.misuseKinds(), isOld)
 }
 
 // isOnlyInChecks reports whether a kind of misuse that e has found has first

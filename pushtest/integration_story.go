@@ -39,6 +39,9 @@ type story struct {
 	reusesID    bool   // set if checkReplaced has failed for a session's ID
 	// misusesBefore contains each Engine's misuses after checkArchive.
 	misusesBefore map[probe.Engine][]push.MisuseStatus
+	// hintedMisuses contains the kinds of misuses that have first occurred in a
+	// check with onlyHints.
+	hintedMisuses []string
 	// takeoverMisuses contains the kinds of misuses that have first occurred in
 	// checkTakeover. ringsAfterTakeover is set if the phone has rung there.
 	takeoverMisuses    []string

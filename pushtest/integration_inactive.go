@@ -1,0 +1,92 @@
+package pushtest
+
+import (
+	"time"
+
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
+)
+
+// This file checks how a server treats an app in the background, which says
+// that it is inactive (XEP-0352).
+
+const nsCSI = "urn:xmpp:csi:0"
+
+// checkInactive only gives hints, because XEP-0352 lets the server decide which
+// stanzas it holds back or drops.
+func checkInactive(c *check) {
+	if c.phone.session.Features.Child(nsCSI, "csi") == nil {
+		c.skip("the server does not offer XEP-0352")
+		return
+	}
+	if c.whyNoRemoteRooms() == "" && c.holdsMention() {
+		c.hint("an inactive app neither gets a room's encrypted message nor rings; " +
+			"hold back no mention and no encrypted message, even if it has no text")
+	}
+	// A server may send an inactive app its <r/> later. So it gets more time
+	// for a second message.
+	if c.ringsForDelivered(0) && c.ringsForDelivered(ackTime) {
+		c.hint("an inactive app rings for a message that it has; send it <r/> too, " +
+			"and count a stanza or pass it to ToClient only when you send it")
+	}
+}
+
+// holdsMention lets a room send the inactive phone an encrypted message, which
+// counts as a mention. It reports whether the phone stays silent, and gets the
+// message only when it is active again.
+func (c *check) holdsMention() bool {
+	// Prosody recognises encryption only by this element of XEP-0380
+	// (is_important in mod_csi_simple.lua). Of all messages, ejabberd holds only
+	// chat states and PEP events back (mod_client_state.erl).
+	const mark = `<encryption xmlns="urn:xmpp:eme:0" namespace="eu.siacs.conversations.axolotl"/>`
+	arrives := func() bool { return c.phone.receives("encrypted", quietTime) }
+	room := &remoteRoom{story: c.story, phone: c.occupant(c.phone, "phone")}
+	room.presence(room.phone, "juliet", "")
+
+	c.phone.deactivate()
+	room.send("romeo", encrypted+mark+storeHint, room.phone)
+	// A server may send a room's messages in batches, so the message can still
+	// arrive during the wait for an alert.
+	isNoticed := arrives() || c.rings(ackTime) || arrives()
+	c.phone.activate()
+	return !isNoticed && arrives()
+}
+
+// ringsForDelivered sends the inactive phone a chat state and a text. It
+// reports whether the phone gets the text, and yet rings within the limit, or
+// when it then loses its connection.
+func (c *check) ringsForDelivered(limit time.Duration) bool {
+	isText := func(e *element.Element) bool { return peer.BodyOf(e) == bodyText }
+	c.phone.deactivate()
+	defer c.phone.activate()
+	c.server.Route(c.message("juliet", chatState))
+	c.romeoWrites()
+	if !c.phone.receivesFunc(quietTime, isText) {
+		return false
+	}
+	if c.rings(quietTime) { // a server may wake an inactive app at once on purpose
+		return false
+	}
+	if c.rings(limit) {
+		return true
+	}
+	c.phone.Cut() // the phone now rings for each message that counts as unacknowledged
+	return c.rings(quietTime)
+}
+
+// deactivate tells the server that the client is inactive. Unlike Send, it adds
+// no query. The server could hold the reply back, or release other stanzas with
+// it.
+func (c *client) deactivate() {
+	c.write([]byte(`<inactive xmlns="` + nsCSI + `"/>`))
+	time.Sleep(settleTime)
+}
+
+// activate tells the server that the client is active. A client without a
+// connection first resumes its session.
+func (c *client) activate() {
+	if c.conn == nil {
+		c.check("logging in", c.tryLogin())
+	}
+	c.Send([]byte(`<active xmlns="` + nsCSI + `"/>`))
+}
