@@ -11,8 +11,9 @@ import (
 // The zero value is ready to use, and its methods are safe for simultaneous
 // use.
 //
-// An Engine publishes in the background. So use a Recorder in a
-// testing/synctest bubble, and call synctest.Wait or time.Sleep before Take.
+// An Engine publishes in the background. So close it before Take, or sleep for
+// a minute in a testing/synctest bubble. synctest.Wait alone misses the
+// notifications that wait, such as a silent wake-up or a second alert.
 type Recorder struct {
 	mu        sync.Mutex
 	published []push.Notification

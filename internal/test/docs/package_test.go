@@ -13,7 +13,7 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// This file runs the program in the comment of package push.
+// This file checks the code in the comment of package push.
 
 func Example_packageComment() {
 	ring := func(_ context.Context, n *push.Notification) error {
@@ -40,9 +40,14 @@ func Example_packageComment() {
 	// Output: ring phone
 }
 
+// Each block of code in the comment must be the end of an example.
 func TestPackageComment(t *testing.T) {
-	tested := findAll(t, here+"package_test.go",
-		`(?s)func Example_packageComment\(\) \{\n(.*?)\n\}`)
-	shown := findAll(t, "../doc.go", `(?s)//\t.*?// Output:[^\n]*`)
-	assert.Equal(t, tested[0][1], regexp.MustCompile(`(?m)^//`).ReplaceAllString(shown[0][0], ""))
+	tested := findAll(t, here+"events_test.go", `(?s)func Example_readme.*?\n\}`)[0][0] +
+		findAll(t, here+"package_test.go", `(?s)func Example_packageComment.*?\n\}`)[0][0]
+	blocks := findAll(t, "../doc.go", `(?m)^//\t.*\n(?:(?://\n)?//\t.*\n)*`)
+	assert.Len(t, blocks, 2)
+	for _, block := range blocks {
+		code := regexp.MustCompile(`(?m)^//`).ReplaceAllString(block[0], "")
+		assert.Contains(t, tested, code+"}")
+	}
 }
