@@ -200,8 +200,9 @@ func TestCodeOnPages(t *testing.T) {
 			t.Errorf("events.md lacks a part of its server:\n%s", code)
 		}
 	}
-	tested := server + read(here+"events_test.go") + read("../pushhost/example_test.go")
-	for _, page := range []string{"../README.md", "events.md"} {
+	tested := server + read(here+"events_test.go") + read(here+"guarantees_test.go") +
+		read("../pushhost/example_test.go")
+	for _, page := range []string{"../README.md", "events.md", "guarantees.md"} {
 		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read(page), -1)
 		if len(blocks) == 0 {
 			t.Errorf("%s has no Go code", page)
@@ -280,9 +281,9 @@ func TestSupportedXEPs(t *testing.T) {
 	}
 }
 
-// TestChangelog checks that the changelog names the commits in .ci/promised.
-func TestChangelog(t *testing.T) {
+// TestUpgrading checks that upgrading.md names the commits in .ci/promised.
+func TestUpgrading(t *testing.T) {
 	for _, m := range findAll(t, "../.ci/promised", `(?m)^\w+=(\w+)$`) {
-		findAll(t, "CHANGELOG.md", m[1]+`\w*\s\(\d{4}-\d\d-\d\d\s\d\d:\d\d\)`)
+		findAll(t, "upgrading.md", m[1]+`\w*\s\(\d{4}-\d\d-\d\d\s\d\d:\d\d\)`)
 	}
 }
