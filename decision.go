@@ -43,7 +43,15 @@ type Decision struct {
 	// alertedBefore is set if the device of the event's session was already
 	// notified of an important stanza of the event.
 	alertedBefore bool
+	// waited is the result of Waited.
+	waited time.Duration
 }
+
+// Waited returns how long the event has waited for the Store to return the
+// account's registrations, or zero if that was less than a second. If Handle
+// has returned ReasonDeferred, only the Decision that Observer.Decided receives
+// later has the time.
+func (d *Decision) Waited() time.Duration { return d.waited }
 
 // Verdict says whether one registration is notified, and why.
 type Verdict struct {
@@ -193,6 +201,7 @@ func (d *Decision) reset(account string) {
 	d.Reason = ReasonNone
 	d.Detail = ""
 	d.alertedBefore = false
+	d.waited = 0
 	clear(d.Verdicts)
 	clear(d.ids)
 	d.Verdicts = d.Verdicts[:0]
@@ -307,6 +316,7 @@ func (d *Decision) copyTo(c *Decision) {
 	c.Detail = d.Detail
 	c.Answers = d.Answers.clone()
 	c.alertedBefore = d.alertedBefore
+	c.waited = d.waited
 	d.Effects.copyTo(&c.Effects)
 	c.Verdicts = append(c.Verdicts, d.Verdicts...)
 	for i := range c.Verdicts {

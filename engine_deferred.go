@@ -54,6 +54,7 @@ func (e *Engine) decideDeferred(en *entry) {
 	l := en.getStoreQueue()
 	l.deciding = true
 	defer func() { l.deciding = false }()
+	readAt := e.now()
 	for len(l.deferred) > 0 {
 		p := l.deferred[0]
 		e.closeExpired(en, p.arrived)
@@ -61,7 +62,7 @@ func (e *Engine) decideDeferred(en *entry) {
 		if p.isCall {
 			p.ev = e.withCallTime(p.ev, p.arrived, hasHooks)
 		}
-		var f Facts
+		f := Facts{waited: p.waitedUntil(readAt)}
 		if hasHooks {
 			e.reschedule(en) // for earlier events, because hooks can be slow
 			l.work.Since = p.arrived
@@ -101,6 +102,16 @@ func (e *Engine) decideOldest(en *entry, f *Facts) {
 	p.answer(&d, nil)
 }
 
+// giveUpOldest is like decideOldest, for an event that can wait neither for the
+// registrations nor for hooks any longer.
+func (e *Engine) giveUpOldest(en *entry) {
+	var f Facts
+	if l := en.storeQueue; !l.deciding {
+		f.waited = l.deferred[0].waitedUntil(e.now())
+	}
+	e.decideOldest(en, &f)
+}
+
 // countDeferred counts an event that was added to l.deferred if sign is 1, or
 // removed from it if sign is -1. The shard's mu must be held.
 func (e *Engine) countDeferred(l *storeQueue, p *deferredEvent, sign int) {
@@ -125,6 +136,8 @@ type deferredEvent struct {
 	needs   needs
 	weight  int  // 1, and more for a large event; see deferredBytes
 	isCall  bool // the result of isCallEvent
+	// deferredAt is later than arrived if the event has waited in the host.
+	deferredAt instant
 	// decision is the variable in which Handle expects the Decision. It is nil
 	// if Handle no longer waits.
 	decision *Decision
@@ -132,6 +145,15 @@ type deferredEvent struct {
 	err      error // the error for Handle
 	// done is set when Handle must stop waiting, with or without a Decision.
 	done line.Signal
+}
+
+// waitedUntil returns the value of Decision.Waited for a wait that ends at t.
+func (p *deferredEvent) waitedUntil(t time.Time) time.Duration {
+	waited := t.Sub(p.deferredAt.Time())
+	if waited < time.Second {
+		return 0
+	}
+	return waited
 }
 
 // mayNotify reports whether the event is a Ping, or has a stanza other than a
@@ -203,11 +225,12 @@ func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 		return errTooManyDeferred
 	}
 	p := newDeferredEvent(ev, n, e.arrival(line.WorkOf(ctx)), d)
+	p.deferredAt = toInstant(e.now())
 	weightBefore := l.weight
 	l.deferred = append(l.deferred, p)
 	e.countDeferred(l, p, 1)
 	for l.weight > weightBefore && e.isFull(en, 2) && !en.Loaded() {
-		e.decideOldest(en, new(Facts))
+		e.giveUpOldest(en)
 	}
 	// Start a read, unless one is scheduled or decideDeferred is running.
 	if l.nextRead.IsZero() && !l.deciding {

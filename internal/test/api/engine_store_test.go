@@ -658,3 +658,30 @@ func TestRepeatedWakeReads(t *testing.T) {
 		})
 	}
 }
+
+// Decision.Waited counts for each event from its own arrival, and leaves out
+// the short wait for a healthy Store.
+func TestDecisionWaited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(double.Slow(3*time.Second, "List"))
+		waits := make(chan time.Duration, 3)
+		decided := func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+			waits <- d.Waited()
+		}
+		e, err := New(Config{
+			Host: "example.com", Store: store, Publisher: new(double.Publisher),
+			Observer: &Observer{Decided: decided}, HookTimeout: 1100 * time.Millisecond,
+		})
+		require.NoError(t, err)
+		for range 3 {
+			next := time.After(1250 * time.Millisecond)
+			_, err := e.Handle(t.Context(), Ping{Account: "juliet@example.com"})
+			require.NoError(t, err)
+			<-next
+		}
+		assert.Equal(t, 3*time.Second, <-waits)
+		assert.Equal(t, 1750*time.Millisecond, <-waits)
+		assert.Zero(t, <-waits)
+		require.NoError(t, e.Close(t.Context()))
+	})
+}
