@@ -2,7 +2,10 @@ package hostcall
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -104,3 +107,44 @@ func Uncached(ctx context.Context) context.Context {
 
 // IsUncached reports whether ctx is from [Uncached].
 func IsUncached(ctx context.Context) bool { return ctx != nil && ctx.Value(uncachedKey{}) != nil }
+
+// ErrUnreadable says that an account has no working registration, but has
+// stored ones that cannot be read, usually for lack of the encryption key.
+var ErrUnreadable = errors.New("push: stored devices of the account cannot be read")
+
+// ReadContext is a context through which the caller of Store.List or
+// Engine.Inspect learns of [ErrUnreadable]. List cannot return that error,
+// because the account's events would wait for a read that may never succeed.
+type ReadContext struct {
+	context.Context
+	unreadable atomic.Pointer[error] // an abandoned call may still set it
+}
+
+// readKey is the key for which a ReadContext returns itself.
+type readKey struct{}
+
+func (c *ReadContext) Value(key any) any {
+	if key == (readKey{}) {
+		return c
+	}
+	return c.Context.Value(key)
+}
+
+// String keeps a Store that prints its context from reading the fields.
+func (c *ReadContext) String() string { return fmt.Sprint(c.Context) }
+
+// Unreadable returns the error that was passed to [ReportUnreadable], or nil.
+func (c *ReadContext) Unreadable() error {
+	if err := c.unreadable.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// ReportUnreadable passes err to the [ReadContext] from which ctx is derived,
+// if there is one. err must wrap [ErrUnreadable].
+func ReportUnreadable(ctx context.Context, err error) {
+	if c, ok := OrBackground(ctx).Value(readKey{}).(*ReadContext); ok {
+		c.unreadable.Store(new(err))
+	}
+}

@@ -28,10 +28,16 @@ type cacheShard struct {
 }
 
 type cacheEntry struct {
-	next, prev    *cacheEntry
-	account       string
-	readAt        time.Time // when the registrations were read from the database
+	next, prev *cacheEntry
+	account    string
+	readAt     time.Time // when the registrations were read from the database
+	listing
+}
+
+// listing is the result of reading an account.
+type listing struct {
 	registrations []push.Registration
+	unreadable    error // the result of unreadableError
 }
 
 // newCache returns a cache for about size accounts, or nil if size is negative.
@@ -52,25 +58,35 @@ func (c *cache) shard(account string) *cacheShard {
 	return &c.shards[maphash.String(c.seed, account)%uint64(len(c.shards))]
 }
 
-// get returns a copy of the cached registrations.
+// get returns a copy of the cached registrations. It returns false for an
+// unreadable account, so that the Engine calls List and learns of the fault.
 func (c *cache) get(account string) (rs []push.Registration, ok bool) {
-	if c == nil {
+	l, ok := c.getListing(account)
+	if l.unreadable != nil {
 		return nil, false
+	}
+	return l.registrations, ok
+}
+
+// getListing returns a copy of the cached listing.
+func (c *cache) getListing(account string) (l listing, ok bool) {
+	if c == nil {
+		return listing{}, false
 	}
 	s := c.shard(account)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.entries[account]
 	if e == nil {
-		return nil, false
+		return listing{}, false
 	}
 	if time.Since(e.readAt) > c.maxAge {
 		s.remove(e)
-		return nil, false
+		return listing{}, false
 	}
 	e.unlink()
 	s.push(e)
-	return cloneAll(e.registrations), true
+	return listing{cloneAll(e.registrations), e.unreadable}, true
 }
 
 // ticket returns a value for put. Call it before reading the account.
@@ -87,10 +103,15 @@ func (c *cache) ticket(account string) uint64 {
 // put caches a copy of rs, unless the account may have changed since ticket was
 // called.
 func (c *cache) put(account string, rs []push.Registration, readAt time.Time, ticket uint64) {
+	c.putListing(account, listing{registrations: rs}, readAt, ticket)
+}
+
+// putListing is like put, but also caches that the account is unreadable.
+func (c *cache) putListing(account string, l listing, readAt time.Time, ticket uint64) {
 	if c == nil {
 		return
 	}
-	rs = cloneAll(rs)
+	l.registrations = cloneAll(l.registrations)
 	s := c.shard(account)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,7 +124,7 @@ func (c *cache) put(account string, rs []push.Registration, readAt time.Time, ti
 	if len(s.entries) >= s.size {
 		s.remove(s.ring.prev)
 	}
-	e := &cacheEntry{account: account, readAt: readAt, registrations: rs}
+	e := &cacheEntry{account: account, readAt: readAt, listing: l}
 	s.entries[account] = e
 	s.push(e)
 }

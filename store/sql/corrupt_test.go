@@ -2,7 +2,9 @@ package sqlstore_test
 
 import (
 	"context"
+	"log/slog"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,10 +14,127 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/postgres"
 	"github.com/xmpp-push/push/store/sql/sqlite"
 )
+
+// lockedOut is a server that lacks the key for the only device of account(0).
+type lockedOut struct {
+	*push.Engine
+	t     *testing.T
+	store *sqlstore.Store
+	log   strings.Builder
+	reads []error // what Observer.Stored has received for Store.List
+}
+
+func newLockedOut(t *testing.T, keys sqlstore.Keyring) *lockedOut {
+	d := newSQLite(t)
+	before := d.open(t, &sqlstore.Options{Keys: keyring("k1", "k1")})
+	mustEnable(t, before, registration(account(0), "token", 0), 0)
+	l := &lockedOut{t: t}
+	l.store = d.open(t, &sqlstore.Options{Keys: keys, Corrupt: func(*sqlstore.CorruptError) {}})
+	stored := func(_ string, _ time.Time, call string, _ time.Duration, err error) {
+		if call == "Store.List" {
+			l.reads = append(l.reads, err)
+		}
+	}
+	var err error
+	l.Engine, err = push.New(push.Config{
+		Host: "example.com", Store: l.store, Publisher: new(double.Publisher),
+		Observer: &push.Observer{Stored: stored},
+		Logger:   slog.New(slog.NewTextHandler(&l.log, nil)),
+	})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, l.Close(ctx)) })
+	return l
+}
+
+func (l *lockedOut) handle(ev push.Event) *push.Decision {
+	d, err := l.Handle(ctx, ev)
+	require.NoError(l.t, err)
+	synctest.Wait()
+	return &d
+}
+
+// inspect returns the fault that the inspector would learn of.
+func (l *lockedOut) inspect() error {
+	read := &hostcall.ReadContext{Context: ctx}
+	_, err := l.Inspect(read, account(0))
+	require.NoError(l.t, err)
+	return read.Unreadable()
+}
+
+// The first message reports a bad key, whoever has read the account before.
+func TestBadKeyIsReported(t *testing.T) {
+	keyrings := map[string]sqlstore.Keyring{
+		"missing": {},
+		"wrong":   {Current: "k1", Keys: map[string][]byte{"k1": make([]byte, 32)}},
+	}
+	readers := map[string]func(l *lockedOut){
+		"nobody":  func(*lockedOut) {},
+		"Inspect": func(l *lockedOut) { assert.Error(l.t, l.inspect()) },
+		"List":    func(l *lockedOut) { mustList(l.t, l.store, account(0)) },
+	}
+	for key, keys := range keyrings {
+		for reader, read := range readers {
+			t.Run(key+"/"+reader, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					l := newLockedOut(t, keys)
+					read(l)
+					assert.Equal(t, push.ReasonNoRegistration, l.handle(offlineMessage(0)).Reason)
+					require.Len(t, l.reads, 1)
+					assert.ErrorIs(t, l.reads[0], hostcall.ErrUnreadable)
+					assert.ErrorIs(t, l.inspect(), hostcall.ErrUnreadable)
+					assert.Regexp(t, "cannot be read.*key.*k1", l.log.String())
+					assert.NotContains(t, l.log.String(), "token")
+					assert.Zero(t, l.Store(), "the database works")
+					assert.EqualValues(t, 1, l.store.Stats().Queries)
+				})
+			})
+		}
+	}
+}
+
+// An account that stays in memory shows the fault until it is cured.
+func TestBadKeyIsCured(t *testing.T) {
+	session := push.SessionID{Account: account(0), ID: "1"}
+	key := registration(account(0), "token", 0).Key
+	for name, cure := range map[string]push.Event{
+		"enable":  push.PushEnable{Session: session, Key: key},
+		"disable": push.PushDisable{Session: session, Key: key},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := newLockedOut(t, sqlstore.Keyring{})
+				l.handle(push.SessionOpen{Session: session, JID: account(0) + "/phone"})
+				require.ErrorIs(t, l.inspect(), hostcall.ErrUnreadable)
+				l.handle(cure)
+				assert.NoError(t, l.inspect())
+			})
+		})
+	}
+}
+
+// An unreadable row raises no alarm as long as another device works.
+func TestUnreadableRowBesideWorkingPhone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLockedOut(t, keyring("k2", "k2"))
+		phone := registration(account(0), "phone", 0)
+		mustEnable(t, l.store, phone, 0)
+		assert.True(t, l.handle(offlineMessage(0)).Notifies())
+		assert.Equal(t, []error{nil}, l.reads)
+		assert.NoError(t, l.inspect())
+
+		gone := push.Update{Disabled: time.Now(), Cause: "gone"}
+		require.NoError(t, l.store.Update(ctx, account(0), phone.Key, gone))
+		require.NoError(t, l.Refresh(ctx, account(0)))
+		assert.ErrorIs(t, l.inspect(), hostcall.ErrUnreadable)
+	})
+}
 
 // TestCorruptHookFails uses an Options.Corrupt that fails. The account's other
 // registrations must still be read.
