@@ -86,12 +86,7 @@ const (
 
 // follows reports whether a copy comes after a message of an earlier event.
 func (p *signPlace) follows(hash uint64, regs []*registration) bool {
-	// Leftovers are reported in no fixed order, so they cancel no alert.
-	isPending := func(r *registration) bool { return r.pace.isPending(hash) }
-	if p.source == signLeftover && slices.ContainsFunc(regs, isPending) {
-		return false
-	}
-	return slices.ContainsFunc(regs, func(r *registration) bool {
+	isEarlier := func(r *registration) bool {
 		s := r.notified.Find(hash)
 		if s == nil {
 			return false
@@ -99,7 +94,14 @@ func (p *signPlace) follows(hash uint64, regs []*registration) bool {
 		// The message is in the copy's queue already, or was acknowledged.
 		isAhead := r == p.queue && (s.Has(seen.Queued) || s.Has(seen.NoRepeat))
 		return isAhead || s.At < p.arrival
-	})
+	}
+	if !slices.ContainsFunc(regs, isEarlier) {
+		return false
+	}
+	// Leftovers are reported in no fixed order, so they cancel no alert. This
+	// check comes last, because it searches all pending stanzas.
+	isPending := func(r *registration) bool { return r.pace.isPending(hash) }
+	return p.source != signLeftover || !slices.ContainsFunc(regs, isPending)
 }
 
 // placeOf returns the place of the stanza st, which has the index i in the
