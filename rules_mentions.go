@@ -45,9 +45,9 @@ func (c *chatFacts) findMention(st *Stanza) (mentioned Fact, whyUnknown string) 
 // of the user.
 func (c *chatFacts) answersUser(st *Stanza) bool {
 	if st.Content == ContentReaction {
-		return c.reactsToUser
+		return c.refersToUser
 	}
-	return st.RepliesTo(&c.self)
+	return c.refersToUser || st.RepliesTo(&c.self)
 }
 
 // findName computes the result of mentionByName.
