@@ -99,7 +99,7 @@ func (s *supervisor) removeIfAbandoned(paths ...string) (cancel func()) {
 }
 
 // announceIfAbandoned tells the servers of an abandoned command, which may hang
-// after its change. If that fails, they notice the change within minutes.
+// after its change. If that fails, they are as slow as without a Listener.
 func (s *supervisor) announceIfAbandoned(store *sqlstore.Store) {
 	s.ifAbandoned(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), interruptGrace)
