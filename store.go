@@ -218,7 +218,8 @@ type Revival struct {
 	// Service is the push service whose errors disabled the registrations.
 	Service string
 	// Cause is the error condition that disabled them, such as "forbidden". If
-	// empty, all conditions are selected.
+	// empty, all conditions are selected. Cause also selects a Health.Cause in
+	// which " (device is back)" follows it.
 	Cause string
 	// Since is when the fault began. Registrations that were disabled before
 	// are not selected. If zero, there is no such limit. Since is compared with
@@ -232,7 +233,8 @@ func (r Revival) Chooses(k Key, h Health) bool {
 	if h.Disabled.IsZero() || h.Disabled.Before(r.Since) {
 		return false
 	}
-	return k.Service == r.Service && (r.Cause == "" || h.Cause == r.Cause)
+	hasCause := r.Cause == "" || h.Cause == r.Cause || h.Cause == r.Cause+backMark
+	return k.Service == r.Service && hasCause
 }
 
 // Reviver is an optional ability of a Store: it enables disabled registrations

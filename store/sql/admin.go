@@ -131,8 +131,8 @@ func (s *Store) Revive(ctx context.Context, r push.Revival) (accounts []string, 
 		WHERE disabled <> 0 AND disabled >= $7 AND service = $8 AND ` + inSpan
 	args := []any{nanos(r.Since), r.Service}
 	if r.Cause != "" {
-		statement += " AND cause = $9"
-		args = append(args, r.Cause)
+		statement += " AND cause IN ($9, $10)"
+		args = append(args, r.Cause, r.Cause+" (device is back)") // see push.Health
 	}
 	for changed, err := range s.changePages(ctx, "", statement, args...) {
 		// The pages are in order, but the changed rows of a page need not be.

@@ -935,3 +935,30 @@ func publishTimes(t *testing.T, wrapper []string) (write time.Duration, afterCom
 	}
 	return write, afterCommit
 }
+
+// A phone logs in after a fault of its push service has disabled it. Its cause
+// still selects it.
+func TestReviveAfterLogin(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		n := newNode(t, d, nil, 0)
+		r := registration(account(0), "phone", 0)
+		r.Client = "/phone"
+		r.Health = push.Health{Disabled: time.Now(), Cause: "forbidden"}
+		mustEnable(t, n.store, r, 0)
+		session := push.SessionID{Account: r.Account, ID: "1"}
+		n.handle(t, push.SessionOpen{Session: session, JID: r.Account + "/phone"})
+		n.handle(t, push.SessionClose{Session: session})
+		health := func() push.Health { return mustList(t, n.store, r.Account)[0].Health }
+		isMarked := func() bool { return health().Cause != "forbidden" }
+		require.Eventually(t, isMarked, time.Minute, 10*time.Millisecond)
+
+		for _, cause := range []string{"forbid", "gone", "%", "forbidden"} {
+			isCause := cause == "forbidden"
+			revival := push.Revival{Service: r.Service, Cause: cause}
+			assert.Equal(t, isCause, revival.Chooses(r.Key, health()), cause)
+			_, err := n.Revive(ctx, revival)
+			require.NoError(t, err)
+			assert.Equal(t, isCause, health().Disabled.IsZero(), cause)
+		}
+	})
+}
