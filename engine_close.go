@@ -369,9 +369,9 @@ func (en *entry) waitsForStore() bool {
 
 // hasUnsent reports whether the account has notifications that are pending or
 // in flight, or stanzas that can still become notifications (see
-// missingEvents). The shard's mu must be held.
-func (en *entry) hasUnsent() bool {
-	return slices.ContainsFunc(en.regs, func(r *registration) bool {
+// missingEvents).
+func (a *Account) hasUnsent() bool {
+	return slices.ContainsFunc(a.regs, func(r *registration) bool {
 		return r.pace.pending() || r.hasMissing()
 	})
 }

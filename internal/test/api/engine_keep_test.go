@@ -800,3 +800,23 @@ func TestKeptContentExpires(t *testing.T) {
 		})
 	}
 }
+
+// An account that was stored only for its history had no notification waiting.
+func TestResumedOmitsHistories(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var writes atomic.Int64
+		store := afterKeep(NewMemoryStore(), func([]byte) error { writes.Add(1); return nil })
+		cfg := Config{Publisher: accept, Store: store}
+		e := newEngine(t, cfg)
+		s := phoneSession
+		handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone},
+			HibernationStart{Session: s}, StanzaQueued{Session: s, Stanza: message("m1")})
+		pass(time.Minute)
+		require.NoError(t, e.Close(t.Context()))
+		require.EqualValues(t, 1, writes.Load())
+
+		e = newEngine(t, cfg)
+		pass(time.Minute)
+		assert.Equal(t, ResumeStatus{Keeps: true, Done: true}, e.Resumed())
+	})
+}
