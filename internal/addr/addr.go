@@ -111,10 +111,13 @@ func isRoutedPart(part string, flag uint8) bool {
 }
 
 // PreparedAll returns the JIDs of a list in prepared form. It omits invalid
-// JIDs.
+// JIDs, but keeps the origins of Web Push services.
 func PreparedAll(list []string) (all []string) {
 	for _, s := range list {
-		if p, err := Prepared(s); err == nil && p != "" {
+		if strings.HasPrefix(s, "https://") {
+			origin := strings.ToLower(strings.TrimSuffix(s, "/"))
+			all = append(all, strings.TrimSuffix(origin, ":443"))
+		} else if p, err := Prepared(s); err == nil && p != "" {
 			all = append(all, p)
 		}
 	}

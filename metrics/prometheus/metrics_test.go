@@ -563,3 +563,19 @@ func TestSecrets(t *testing.T) {
 		assert.Empty(t, double.Marks(fmt.Sprint(all)))
 	})
 }
+
+// A listed service of Web Push has its own label, however it is spelled.
+func TestListedOrigin(t *testing.T) {
+	for listed, want := range map[string]string{
+		"https://push.example.net":      "https://push.example.net",
+		"https://Push.Example.net:443/": "https://push.example.net",
+		"https://push.example.net:8443": "https://push.example.net:8443",
+		"https://\xff":                  "other", // Prometheus panics unless a label is UTF-8
+	} {
+		registry := prometheus.NewRegistry()
+		require.NoError(t, registry.Register(New(Config{Services: []string{listed}})))
+		families, err := registry.Gather()
+		require.NoError(t, err)
+		assert.Contains(t, fmt.Sprint(families), `"`+want+`"`)
+	}
+}
