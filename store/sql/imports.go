@@ -15,8 +15,8 @@ import (
 // Import stores registrations from another server, in one transaction. If s
 // already has one of them, Import replaces it only by one that was enabled
 // later. Import does not limit the registrations of an account. Processes that
-// listen for changes read everything again. For Filter.Before, the import
-// counts as use.
+// listen for changes read everything again, including this one. So do not call
+// Import for each user. For Filter.Before, the import counts as use.
 func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
 	defer s.ForgetAll()
 	source := func(yield func(push.Registration, error) bool) {

@@ -187,3 +187,15 @@ func TestNoticeForAllAccounts(t *testing.T) {
 		}
 	})
 }
+
+// A server hears of its own import, which its Engine has not seen. It does not
+// hear of its own ordinary changes.
+func TestListenerHearsOwnImport(t *testing.T) {
+	d := newPostgres(t)
+	n := newNode(t, d, nil, 0)
+	n.listen(t, d)
+	mustEnable(t, n.store, registration(account(0), "phone", 0), 0)
+	imported := []push.Registration{registration(account(1), "phone", 0)}
+	require.NoError(t, n.store.Import(ctx, imported))
+	want(t, n.refreshed, "")
+}
