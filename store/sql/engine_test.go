@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -960,5 +961,58 @@ func TestReviveAfterLogin(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, isCause, health().Disabled.IsZero(), cause)
 		}
+	})
+}
+
+// Refresh reads past the Store's cache, while routine reads use it.
+func TestRefreshReadsDatabase(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newSQLite(t)
+		n := newNode(t, d, &sqlstore.Options{CacheFor: 2 * time.Hour}, 0)
+		other := d.open(t, nil)
+		r := registration(account(0), "phone", 0)
+		r.Health.Succeeded = time.Now()
+		mustEnable(t, other, r, 0)
+		desktop := push.SessionID{Account: r.Account, ID: "1"}
+		n.handle(t, push.SessionOpen{Session: desktop, JID: r.Account + "/desktop"})
+		rings := func() bool {
+			before := len(n.sent)
+			message := offlineMessage(0)
+			message.Stanza.ID = time.Now().String()
+			n.handle(t, message)
+			time.Sleep(5 * time.Minute)
+			return len(n.sent) > before
+		}
+		for range 5 {
+			require.True(t, rings())
+		}
+		assert.EqualValues(t, 1, n.store.Stats().Queries)
+
+		d.exec(t, "ALTER TABLE "+d.table()+" RENAME TO away")
+		assert.ErrorIs(t, n.Refresh(ctx, r.Account), push.ErrStore)
+		assert.True(t, rings(), "a failed Refresh must not silence the phone")
+		d.exec(t, "ALTER TABLE away RENAME TO "+d.table())
+
+		mustRemove(t, other, r.Account, r.Key)
+		require.NoError(t, n.Refresh(ctx, r.Account))
+		assert.False(t, rings())
+	})
+}
+
+// Messages for an account without a working device do not burden the database.
+func TestDisabledDeviceCausesNoReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newSQLite(t)
+		n := newNode(t, d, nil, 0)
+		r := registration(account(0), "phone", 0)
+		r.Health = push.Health{Disabled: time.Now(), Cause: "gone"}
+		mustEnable(t, d.open(t, nil), r, 0)
+		desktop := push.SessionID{Account: r.Account, ID: "1"}
+		n.handle(t, push.SessionOpen{Session: desktop, JID: r.Account + "/desktop"})
+		for range 30 {
+			n.handle(t, offlineMessage(0))
+			time.Sleep(time.Minute)
+		}
+		assert.EqualValues(t, 1, n.store.Stats().Queries)
 	})
 }
