@@ -378,6 +378,28 @@ func TestSenderMessageAfterStreamErrorRings(t *testing.T) {
 	})
 }
 
+// A message misses the closed stream. The phone can still disable Push 2.0, but
+// a repeated request to enable it does not prove that the message has arrived.
+func TestSenderCloseAndLastRequestOfPush2(t *testing.T) {
+	const enable = `<iq type="set" id="2"><enable xmlns="urn:xmpp:push2:0">` +
+		`<service>push.example.net</service><client>token</client>` +
+		`<match profile="urn:xmpp:push2:match:all"/></enable></iq>`
+	const disable = `<iq type="set" id="3"><disable xmlns="urn:xmpp:push2:0"/></iq>`
+	for last, alerts := range map[string]int{enable: 1, disable: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "TCP")
+			r.say(`<iq type="set" id="1">` +
+				`<disable xmlns="urn:xmpp:push:0" jid="push.example.net"/></iq>`)
+			r.say(enable)
+			require.NoError(t, r.Sender().Close())
+			r.host.Message("juliet@example.com", "", tokens(chat))
+			r.Send(tokens(chat).TokenReader())
+			r.say(last)
+			assert.Equal(t, alerts, r.lose(), last)
+		})
+	}
+}
+
 // A chat state misses the closed stream. The phone can still acknowledge the
 // message before it, or disable push.
 func TestSenderCloseAndLastRequests(t *testing.T) {
