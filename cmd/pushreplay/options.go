@@ -186,7 +186,7 @@ func (m *moment) set(s string) error {
 }
 
 // resolve sets m.ms to a time of the trace. first is the time of the trace's
-// first line.
+// first line. It must be called only once.
 func (m *moment) resolve(first int64, zone *time.Location) {
 	switch {
 	case m.relative:
@@ -199,14 +199,13 @@ func (m *moment) resolve(first int64, zone *time.Location) {
 		}
 		m.ms = at.UnixMilli()
 	}
-	m.relative = false
-	m.isTimeOfDay = false
 }
 
 // filter selects the lines to show.
 type filter struct {
 	*options
-	started bool // the first event was read
+	started     bool  // the first event was read
+	first, last int64 // the times of the first and the latest event
 	// ownMessage is set if the current event is about an archived message whose
 	// sender is the account. Nobody needs to be notified of such a message.
 	ownMessage bool
@@ -215,16 +214,52 @@ type filter struct {
 // startRecord must be called with each record, before wantLine is called with
 // the lines of the record.
 func (f *filter) startRecord(rec *trace.Record) {
-	if rec.Config == nil && !f.started {
-		f.started = true
-		f.since.resolve(rec.At, f.zone)
-		f.until.resolve(rec.At, f.zone)
+	if rec.Config == nil {
+		if !f.started {
+			f.started = true
+			f.resolveRange(rec.At)
+		}
+		f.last = rec.At
 	}
 	if e, ok := rec.Event.(push.ArchiveAdded); ok {
 		to, _, _ := strings.Cut(e.Stanza.To, "/")
 		f.ownMessage = to != "" && to != e.Account
 	} else if rec.Event != nil {
 		f.ownMessage = false
+	}
+}
+
+// resolveRange turns -since and -until into times of a trace that begins at
+// first.
+func (f *filter) resolveRange(first int64) {
+	f.first = first
+	f.since.resolve(first, f.zone)
+	f.until.resolve(first, f.zone)
+	isPartOfDay := f.since.isTimeOfDay && f.until.isTimeOfDay &&
+		f.since.timeOfDay < f.until.timeOfDay
+	if isPartOfDay && f.since.ms > f.until.ms { // the trace begins between the two
+		f.since.ms = first
+	}
+}
+
+// warnOfRange explains why -since and -until have hidden all events.
+//
+// A cron job that checks the last hour of a quiet server must print nothing.
+// So without a terminal, a time of day gets a warning only if it was probably
+// meant as the beginning of the trace, and never with -trouble.
+func (f *filter) warnOfRange(stderr io.Writer) {
+	if f.since.isSet && f.until.isSet && f.until.ms <= f.since.ms {
+		warnf(stderr, "-until is not after -since, so no event is shown")
+		return
+	}
+	if !f.since.isTimeOfDay || f.since.ms <= f.last {
+		return
+	}
+	since := time.UnixMilli(f.since.ms).In(f.zone)
+	missesBeginning := time.UnixMilli(f.first).Sub(since.AddDate(0, 0, -1)) < time.Hour
+	isTerminal := f.progress != nil
+	if isTerminal || missesBeginning && !f.trouble {
+		warnf(stderr, "-since means %s, which is after the last event", since.Format(time.RFC3339))
 	}
 }
 
