@@ -80,7 +80,9 @@ func readAll(src io.Reader, o options, stderr io.Writer) (*replayedTrace, error)
 	w.replay.Finish()
 	reportMissing(read, stderr)
 	reportIncomparable(w.replay, stderr)
-	if n := w.replay.Differences(); n > 0 {
+	if n := w.replay.Differences(); n > 0 && len(o.policy) > 0 {
+		warnf(stderr, "with -policy, the decisions differ in %s", words.Plural(n, "place"))
+	} else if n > 0 {
 		warnf(stderr, "this version makes a different decision than recorded in %s; "+
 			"the pages show the decisions of this version "+
 			"(pushreplay -trouble lists the differences); a restart can cause them too",

@@ -59,6 +59,16 @@ func (s settings) apply(p *push.Policy) {
 	}
 }
 
+// needsOtherMentions reports whether s changes how or when a server with the
+// recorded policy looks for mentions.
+func (s settings) needsOtherMentions(recorded push.Policy) bool {
+	tried := recorded
+	s.apply(&tried)
+	return tried.NoTextMentions != recorded.NoTextMentions ||
+		tried.SkipEncryptedMentions != recorded.SkipEncryptedMentions ||
+		tried.ChatInterval > 0 && recorded.ChatInterval <= 0
+}
+
 // describe prints the settings that s changes in the recorded policy.
 func (s settings) describe(w io.Writer, p push.Policy) {
 	recorded := maps.Collect(p.Settings())
@@ -148,8 +158,12 @@ func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 	before := newPolicyResult(o.user, func(p *push.Policy) { recorded = *p })
 	after := newPolicyResult(o.user, o.policy.apply)
 	var changed changes
+	hasRooms := false
 	read := trace.NewReader(src)
 	err := eachRecord(read, o.progress, func(rec *trace.Record) error {
+		if isAboutRoom(rec.Event) {
+			hasRooms = true
+		}
 		if err := before.Step(rec); err != nil {
 			return err
 		}
@@ -165,12 +179,24 @@ func comparePolicies(src io.Reader, o options, stdout, stderr io.Writer) error {
 	before.Finish()
 	after.Finish()
 	reportMissing(read, stderr)
+	if hasRooms && o.policy.needsOtherMentions(recorded) {
+		warnf(stderr, "-policy: a recording has only the mentions that the server has found, "+
+			"so the result for rooms can be wrong")
+	}
 
 	o.policy.describe(stdout, recorded)
 	fmt.Fprintf(stdout, "if each notification is accepted at once:\n\n")
 	printTotals(stdout, before, after)
 	changed.print(stdout, before, after, o.zone)
 	return nil
+}
+
+// isAboutRoom reports whether ev has a message of a room. ev can be nil.
+func isAboutRoom(ev push.Event) bool {
+	_, isRoomMessage := ev.(push.RoomMessage)
+	return isRoomMessage || slices.ContainsFunc(trace.Stanzas(ev), func(st push.Stanza) bool {
+		return st.Type == push.MessageGroupchat
+	})
 }
 
 // printTotals prints the numbers and delays of notifications with two policies.

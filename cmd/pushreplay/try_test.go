@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -99,4 +100,63 @@ func TestPolicyChangesDevices(t *testing.T) {
 	barred := strings.Replace(story, `"config"`, policy, 1)
 	_, out, _ = command(t, barred, "-policy", "AllowedServices=all")
 	assert.Contains(t, out, "push.example.net/n1 now notified: ")
+}
+
+// recordMessage returns a recording in which Juliet enables push and gets one
+// message of the given type.
+func recordMessage(t *testing.T, typ push.MessageType) string {
+	const juliet = "juliet@example.com"
+	dir := t.TempDir()
+	rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
+	require.NoError(t, err)
+	e, err := push.New(push.Config{
+		Host: "example.com", Observer: rec.Observer(),
+		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
+			return nil
+		}),
+	})
+	require.NoError(t, err)
+	for _, ev := range []push.Event{
+		push.PushEnable{
+			Session: push.SessionID{Account: juliet},
+			Key:     push.Key{Service: "push.example.net", Node: "n"},
+		},
+		push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{
+			ID: "m1", From: "garden@example.net/nurse", Kind: push.KindMessage, Type: typ,
+			Class: push.ClassImportant,
+		}},
+	} {
+		require.NoError(t, e.HandleTo(t.Context(), ev, nil))
+	}
+	require.NoError(t, e.Close(t.Context()))
+	require.NoError(t, rec.Close())
+	names, err := filepath.Glob(filepath.Join(dir, "push-*"))
+	require.NoError(t, err)
+	data, err := os.ReadFile(names[0])
+	require.NoError(t, err)
+	return string(data)
+}
+
+// A recording has no texts, so -policy cannot look for other mentions.
+func TestTryPolicyWarnsOfMentions(t *testing.T) {
+	room := recordMessage(t, push.MessageGroupchat)
+	chat := recordMessage(t, push.MessageChat)
+	for setting, warning := range map[string]string{
+		"NoTextMentions=yes":        "rooms can be wrong",
+		"SkipEncryptedMentions=yes": "rooms can be wrong",
+		"ChatInterval=5m":           "rooms can be wrong",
+		"MinInterval=47s":           "^$",
+	} {
+		_, _, stderr := command(t, room, "-policy", setting)
+		assert.Regexp(t, warning, stderr, setting)
+		_, _, stderr = command(t, chat, "-policy", setting)
+		assert.Empty(t, stderr, setting)
+	}
+}
+
+func TestTryPolicyDoesNotBlameVersion(t *testing.T) {
+	_, _, stderr := command(t, recordMessage(t, push.MessageChat),
+		"-policy", "AllowedServices=push.example.org", "-why", "juliet@example.com")
+	assert.Contains(t, stderr, "with -policy, the decisions differ")
+	assert.NotContains(t, stderr, "this version")
 }
