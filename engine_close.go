@@ -25,6 +25,9 @@ import (
 // again after the restart, because the Keeper has failed, a publish was still
 // waiting for its reply, or the accounts exceed the limit in [Config.Keep].
 //
+// Close sends and stores nothing if ctx has already ended. So do not pass the
+// context that a signal has cancelled.
+//
 // If a push service has replied to a notification with an error, Close does not
 // shorten the waits between the tries. Without a Keeper, Close makes one
 // additional try.
@@ -58,7 +61,8 @@ func (e *Engine) Close(ctx context.Context) error {
 	e.dispatcher.refusesDelays.Store(e.keeper == nil)
 	e.endRereads()
 	e.eachShard(func(s *shard) { s.closing = true })
-	if ctx.Err() == nil {
+	hasTime := ctx.Err() == nil
+	if hasTime {
 		e.sendAndStore(ctx)
 	} else if e.keeper != nil {
 		e.selectHistories(ctx) // for the error
@@ -69,7 +73,7 @@ func (e *Engine) Close(ctx context.Context) error {
 	e.dispatcher.stop(ctx)
 	e.eachShard(func(s *shard) { deadline.StopTimer(s.timer) })
 	deadline.StopTimer(e.restoring.timer)
-	err := e.removeAccounts()
+	err := e.removeAccounts(hasTime)
 	e.closeDone.Set(true)
 	return err
 }
@@ -186,6 +190,8 @@ type UnsentError struct {
 	// unanswered is the number of publishes without a reply, if there is a
 	// Keeper. The next Engine repeats them.
 	unanswered int
+	// noTime is set if the context of Close had ended before the call.
+	noTime bool
 }
 
 // Unsent is a notification that was not sent before the Engine was closed.
@@ -201,6 +207,10 @@ func (e *UnsentError) Error() string {
 	text := fmt.Sprintf("push: closed with %d notifications unsent", len(e.Unsent))
 	if len(e.Undecided) > 0 {
 		text += fmt.Sprintf(" and %d events undecided", len(e.Undecided))
+	}
+	if e.noTime {
+		return text + "; the context of Close had already ended, so nothing was sent or " +
+			"stored, and phones may ring twice; give Close a new context"
 	}
 	if e.unkept > 0 {
 		text += fmt.Sprintf("; the Keeper has failed for %d accounts, "+
@@ -391,9 +401,14 @@ func (e *Engine) eachShard(f func(s *shard)) {
 const compareTime = 20 * time.Millisecond
 
 // removeAccounts removes all accounts from memory. It returns an *UnsentError
-// if anything is lost with them, and otherwise nil.
-func (e *Engine) removeAccounts() error {
-	lost := UnsentError{unkept: int(e.restoring.replaced.Load()), leftOut: e.historiesLeftOut}
+// if anything is lost with them, and otherwise nil. hadTime is false if Close
+// was called with an ended context.
+func (e *Engine) removeAccounts(hadTime bool) error {
+	lost := UnsentError{
+		unkept:  int(e.restoring.replaced.Load()),
+		leftOut: e.historiesLeftOut,
+		noTime:  !hadTime,
+	}
 	var spent time.Duration
 	for en := range e.accounts {
 		lost.Undecided = append(lost.Undecided, e.dropDeferred(en)...)

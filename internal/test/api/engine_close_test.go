@@ -565,12 +565,14 @@ func TestCloseDuringHandle(t *testing.T) {
 func TestCloseStoresHistory(t *testing.T) {
 	const failed = "push: closed with 0 notifications unsent; the Keeper has failed for 1 " +
 		"accounts, whose phones may ring twice or miss an older notification"
+	const ended = "push: closed with 0 notifications unsent; the context of Close had already " +
+		"ended, so nothing was sent or stored, and phones may ring twice; give Close a new context"
 	for name, c := range map[string]struct {
 		trouble     double.Hook
 		limit, took time.Duration
 		want        string
 	}{
-		"no time":    {nil, 0, 0, failed},
+		"no time":    {nil, 0, 0, ended},
 		"slow":       {double.Slow(3*time.Second, "Keep"), time.Minute, 3 * time.Second, "<nil>"},
 		"hangs":      {double.Hanging(nil, "Keep"), time.Minute, 6250 * time.Millisecond, failed},
 		"other call": {double.Hanging(nil, "Update"), 4 * time.Second, 3250 * time.Millisecond, "<nil>"},
