@@ -820,3 +820,37 @@ func TestResumedOmitsHistories(t *testing.T) {
 		assert.Equal(t, ResumeStatus{Keeps: true, Done: true}, e.Resumed())
 	})
 }
+
+// The open app acknowledges everything, so KeepAll has nothing to store.
+func TestAcknowledgedCallCausesNoLaterWrites(t *testing.T) {
+	call := callStanza("call", ContentCall, CallPropose)
+	end := callStanza("end", ContentCallEnd, CallRetract)
+	for name, stanzas := range map[string][]Stanza{"no end": {call}, "missed": {call, end}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var writes atomic.Int64
+				store := afterKeep(NewMemoryStore(), func([]byte) error {
+					writes.Add(1)
+					return nil
+				})
+				e := newEngine(t, Config{Publisher: accept, Store: store, Keep: KeepAll})
+				s := phoneSession
+				handle(t, e, SessionOpen{Session: s}, PushEnable{Session: s, Key: phone})
+				deliver := func(st Stanza) {
+					handle(t, e, ArchiveAdded{Account: juliet, Stanza: st})
+					pass(time.Second)
+					handle(t, e, Acknowledged{Session: s, IDs: []string{st.ID}})
+					pass(10 * time.Second)
+				}
+				for _, st := range stanzas {
+					deliver(st)
+				}
+				writes.Store(0)
+				for i := range 100 {
+					deliver(message(fmt.Sprint("m", i)))
+				}
+				assert.Zero(t, writes.Load())
+			})
+		})
+	}
+}
