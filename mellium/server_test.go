@@ -48,6 +48,7 @@ type build struct {
 	onlyTexts  bool
 	ownDevices bool   // see the type of that name
 	stores     bool   // see server_storage_test.go
+	csi        bool   // see server_inactive_test.go
 	byHand     bool   // see server_events_test.go; it needs stores
 	habit      string // something unusual that a correct server may do
 	mistake    string
@@ -77,6 +78,8 @@ type client struct {
 	unresumable     bool
 	received, acked int
 	unacked         []pushhost.Tokens
+	inactive        bool
+	held            []pushhost.Tokens // held back while the client is inactive
 	expiry          *time.Timer
 	hidden          *pushhost.Session // Session.Push, while a presence is kept from it
 
@@ -102,8 +105,8 @@ func (s *server) send(c *client, e pushhost.Tokens) {
 	if c.managed && stanza.Is(name, "") {
 		c.unacked = append(c.unacked, e)
 		s.queued(c, e)
-		if name.Local == "message" && s.mistake != "no <r/>" {
-			c.Send(tokens(`<r xmlns="` + nsSM + `"/>`).TokenReader())
+		if name.Local == "message" {
+			s.requestAck(c)
 		}
 	}
 }
@@ -163,6 +166,9 @@ func (s *server) negotiate(conn net.Conn) (_ *xmpp.Session, addr jid.JID, resume
 			},
 		})
 	}
+	if s.csi {
+		features = append(features, csiFeature)
+	}
 	x, err := xmpp.ReceiveSession(context.Background(), conn, xmpp.Secure,
 		xmpp.NewNegotiator(func(*xmpp.Session, *xmpp.StreamConfig) xmpp.StreamConfig {
 			return xmpp.StreamConfig{Features: features}
@@ -191,6 +197,10 @@ func (s *server) serve(conn net.Conn) {
 				c.managed, c.received = true, 0
 			case xml.Name{Space: nsSM, Local: "a"}:
 				s.acknowledge(c, start)
+			case xml.Name{Space: nsCSI, Local: "inactive"}:
+				c.inactive = true
+			case xml.Name{Space: nsCSI, Local: "active"}:
+				s.activate(c)
 			default:
 				s.receive(c, e)
 			}
@@ -270,6 +280,7 @@ func (s *server) serve(conn net.Conn) {
 	}
 	s.reportLoss(c)
 	c.asleep = true
+	s.activate(c)
 	c.expiry = time.AfterFunc(resumeTime, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -365,6 +376,10 @@ func (s *server) route(e pushhost.Tokens) {
 		s.remote(text.Bytes())
 		return
 	}
+	if s.isForFormerResource(st) {
+		s.deliverToFormerResource(st, id, e)
+		return
+	}
 	s.deliver(st, id, e)
 }
 
@@ -399,9 +414,12 @@ func (s *server) deliver(st stanza.Presence, id string, e pushhost.Tokens) {
 			}
 			continue
 		}
-		if s.bypassesQueue(c, e) {
+		switch {
+		case s.bypassesQueue(c, e):
 			s.push.Offline(c.account(), e)
-		} else {
+		case c.inactive:
+			s.sendToInactive(c, e)
+		default:
 			s.send(c, e)
 		}
 		delivered = true
@@ -590,7 +608,7 @@ func TestIntegrationNamesMistakes(t *testing.T) {
 		t.Skip("runs all scenarios for each mistake")
 	}
 	for b, want := range map[build]string{
-		{sm: true, mistake: "no <r/>"}:                                               "sends <r/> after each message",
+		{sm: true, mistake: "no <r/>"}:                                               "sends <r/> after each message and after a resumption, and counts all stanzas",
 		{mistake: "no Message for the sender"}:                                       "Host.Message was not called for the sender",
 		{sm: true, archive: true, local: true, mistake: "no Message for the sender"}: "Host.Message was not called for the sender",
 		{mistake: "no Message for other servers"}:                                    "Host.Message was not called for the sender",
