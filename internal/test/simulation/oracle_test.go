@@ -12,8 +12,9 @@ import (
 	"github.com/xmpp-push/push/internal/probe"
 )
 
-// This file judges a simulation by docs/guarantees.md. It takes its numbers and
-// its excuses from that page, and none from the library's code.
+// This file judges a simulation by docs/guarantees.md and docs/limits.md. It
+// takes its numbers and its excuses from these pages, and none from the
+// library's code.
 
 const (
 	// promptly is the time within which a due notification is published: the
