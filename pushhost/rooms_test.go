@@ -258,6 +258,11 @@ func TestHistoryOfRealRooms(t *testing.T) {
 		"Openfire":          {[]string{hello + bySender, subject + bySender}, hello},
 		"MongooseIM":        {[]string{hello + bySender, subject + bySender, hello + byBot}, hello},
 		"slidge":            {[]string{hello + byNobody, subject + byRoom}, hello + stampOfGateway},
+
+		"written offline": {
+			[]string{hello + byNobody, subject + bySender, hello + byNobody + bySender},
+			hello + byNobody,
+		},
 	} {
 		for _, call := range []string{"Message", "ToClient"} {
 			t.Run(name+", subject only to "+call, func(t *testing.T) {
@@ -284,6 +289,32 @@ func TestHistoryOfRealRooms(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// The gateway slidge answers each join with the history, whose stamps name
+// nobody. After the subject, such a line is new: it was written offline.
+func TestRepeatedHistoryOfGateway(t *testing.T) {
+	const delayed = hello + `<delay xmlns="urn:xmpp:delay" stamp="1999-01-01T00:00:00Z"/>`
+	for _, pause := range []time.Duration{time.Second, 10 * time.Second, time.Minute} {
+		t.Run(pause.String(), func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				const to = juliet + "/laptop"
+				w.phone("phone").Close()
+				laptop := w.login("laptop")
+				for _, id := range []string{"s1", "s2"} {
+					time.Sleep(pause)
+					laptop.FromClient(el(`<presence to="%s/juliet">`+
+						`<x xmlns="http://jabber.org/protocol/muc"/></presence>`, room))
+					join(laptop, "juliet")
+					w.passLine(laptop, roomCopy(to, "old", delayed))
+					w.passLine(laptop, roomCopy(to, id, `<subject>Family</subject>`))
+				}
+				w.want()
+				w.passLine(laptop, roomCopy(to, "new", delayed))
+				w.want("phone")
+			})
+		})
 	}
 }
 
