@@ -269,10 +269,14 @@ func isWrongTopic(reason string) bool {
 // needsNewConnection reports whether a refused request may succeed on a new
 // connection. The first request of a connection fixes its key, its team and its
 // topics [keys]. That page does not say which reason a later change causes, so
-// these are the reasons for a key, a team and a topic that do not match.
+// the first three are those for a key, a team and a topic that do not match.
 func needsNewConnection(reason string) bool {
 	switch reason {
 	case "UnrelatedKeyIdInToken", "InvalidProviderToken", "TopicDisallowed":
+		return true
+	// Apple limits how often the token may change [keys]. A connection that has
+	// refused a token can go on refusing (jchambers/pushy#931, #783).
+	case "TooManyProviderTokenUpdates", "ExpiredProviderToken":
 		return true
 	}
 	return false

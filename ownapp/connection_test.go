@@ -3,10 +3,12 @@ package ownapp
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -170,6 +172,7 @@ func TestNewKeyNeedsNoRestart(t *testing.T) {
 	for _, refusal := range []answer{
 		apnsAnswer(403, "UnrelatedKeyIdInToken"),
 		apnsAnswer(403, "InvalidProviderToken"),
+		apnsAnswer(403, "ExpiredProviderToken"),
 		apnsAnswer(400, "TopicDisallowed"),
 	} {
 		overHTTP2(t, func(t *testing.T, w *world, n *network) {
@@ -193,6 +196,71 @@ func TestWrongKeyOpensOneConnectionAMinute(t *testing.T) {
 			w.after(7 * time.Second)
 		}
 		assert.EqualValues(t, 3, n.dials.Load(), "the first one, and one for each minute")
+	})
+}
+
+// A connection opens shortly before the provider token is renewed. The stand-in
+// accepts no second token on it.
+func TestRenewedTokenOnYoungConnection(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, _ *network) {
+		w.tieConnections(apnsAnswer(429, "TooManyProviderTokenUpdates"))
+		for _, token := range []string{"first", "second"} {
+			w.publisher.apps[serviceAPNs].AccessToken = fixedKey(token)
+			w.receive(romeo, textHi)
+			w.expect(2*time.Minute, "aa01 text romeo@example.net")
+		}
+	})
+}
+
+// A new token alone is no reason for a new connection.
+func TestAcceptedTokenKeepsConnection(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, n *network) {
+		for _, token := range []string{"first", "second"} {
+			w.publisher.apps[serviceAPNs].AccessToken = fixedKey(token)
+			w.receive(romeo, textHi)
+			assert.Equal(t, accepted, w.one(5*time.Minute).answer)
+		}
+		assert.EqualValues(t, 1, n.dials.Load())
+	})
+}
+
+// With a wrong clock, or a token for each request, no connection helps.
+func TestRefusedTokensOpenFewConnections(t *testing.T) {
+	for reason, c := range map[string]struct{ status, maxDials int }{
+		"ExpiredProviderToken":        {403, 11},
+		"TooManyProviderTokenUpdates": {429, 11},
+		"TooManyRequests":             {429, 1}, // concerns one device
+	} {
+		overHTTP2(t, func(t *testing.T, w *world, n *network) {
+			w.answerAll(apnsAnswer(c.status, reason))
+			for i := range 60 {
+				key := push.Key{Service: serviceAPNs, Node: fmt.Sprintf("%04x", i)}
+				assert.Error(t, w.publisher.Publish(t.Context(), &push.Notification{Key: key}))
+				w.after(10 * time.Second)
+			}
+			assert.LessOrEqual(t, int(n.dials.Load()), c.maxDials, reason)
+			assert.Contains(t, w.log.String(), reason)
+		})
+	}
+}
+
+// A request has the old connection when another request is refused.
+func TestRequestOnRetiredConnection(t *testing.T) {
+	overHTTP2(t, func(t *testing.T, w *world, _ *network) {
+		w.receive(nurse, textHi)
+		old := w.one(time.Minute).remote
+		slow := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{
+			GotConn: func(httptrace.GotConnInfo) { time.Sleep(5 * time.Second) },
+		})
+		result := make(chan error)
+		go func() { result <- w.publisher.Publish(slow, &push.Notification{Key: iPhone}) }()
+		w.after(time.Second)
+		w.answerNext(apnsAnswer(429, "TooManyProviderTokenUpdates"))
+		other := &push.Notification{Key: push.Key{Service: serviceAPNs, Node: "ff06"}}
+		assert.Error(t, w.publisher.Publish(t.Context(), other))
+		w.after(time.Second)
+		assert.NoError(t, <-result)
+		assert.Equal(t, old, w.one(2*time.Minute).remote)
 	})
 }
 
