@@ -36,6 +36,7 @@ type localSession struct {
 	bound      *push.Key
 	hibernated bool
 	extended   bool       // see push.SessionRestored
+	unadvised  bool       // it has got no Advice since it was hibernated
 	until      time.Time  // HibernationStart.Until
 	inRoom     push.Fact  // HibernationStart.InRoom
 	presence   push.Event // the latest SessionPresence, or nil
@@ -147,9 +148,14 @@ func (l *Local) session(id push.SessionID) *localSession {
 // first.
 const maxSessions = 128
 
+// add adds a session as the account's newest. A known session keeps its place,
+// because package pushhost restores even an old one after a failed event.
 func (l *Local) add(account string, n *localSession) {
-	l.remove(push.SessionID{Account: account, ID: n.id})
 	list := l.sessions[account]
+	if i := slices.IndexFunc(list, func(s *localSession) bool { return s.id == n.id }); i >= 0 {
+		list[i] = n
+		return
+	}
 	if len(list) >= maxSessions {
 		i := max(0, slices.IndexFunc(list, func(s *localSession) bool { return s.bound == nil }))
 		list = slices.Delete(list, i, i+1)
@@ -249,10 +255,14 @@ func (l *Local) apply(ev push.Event, behind bool) (needed bool) {
 	s := l.session(id)
 	switch ev := ev.(type) {
 	case push.SessionOpen:
+		l.remove(id) // the host may have reused the ID
 		s = &localSession{id: id.ID, jid: ev.JID, client: ev.Client, announced: registered}
 		l.add(id.Account, s)
 	case push.SessionRestored:
+		// Package pushhost restores a session after an event of it has failed.
+		unadvised := s != nil && s.unadvised
 		s = newRestored(ev)
+		s.unadvised = unadvised
 		s.announced = registered || ev.IsBound
 		l.add(id.Account, s)
 	case push.SessionClose:
@@ -323,6 +333,7 @@ func (s *localSession) isAwayOrBusy() bool {
 
 func (s *localSession) hibernate(ev push.HibernationStart) {
 	s.hibernated = true
+	s.unadvised = true
 	s.until = ev.Until
 	s.inRoom = ev.InRoom
 }
@@ -351,6 +362,7 @@ func (l *Local) Moved(id push.SessionID) push.Event {
 func (l *Local) Advised(a push.Advice) {
 	if s := l.session(a.Session); s != nil {
 		s.extended = a.Timeout > 0
+		s.unadvised = false
 	}
 }
 
@@ -377,7 +389,7 @@ func (l *Local) Of(account string) []push.SessionRestored {
 }
 
 // Restored returns the sessions that this node must announce to the log when it
-// begins another incarnation, in order.
+// begins another incarnation. An account's newest session comes last.
 func (l *Local) Restored() []push.SessionRestored {
 	var list []push.SessionRestored
 	for account, sessions := range l.sessions {
@@ -387,9 +399,8 @@ func (l *Local) Restored() []push.SessionRestored {
 			}
 		}
 	}
-	slices.SortFunc(list, func(a, b push.SessionRestored) int {
-		return cmp.Or(cmp.Compare(a.Session.Account, b.Session.Account),
-			cmp.Compare(a.Session.ID, b.Session.ID))
+	slices.SortStableFunc(list, func(a, b push.SessionRestored) int {
+		return cmp.Compare(a.Session.Account, b.Session.Account)
 	})
 	return list
 }
@@ -402,6 +413,24 @@ func (l *Local) RestoredPresences() (list []push.Event) {
 		for _, s := range sessions {
 			if s.announced && s.presence != nil {
 				list = append(list, s.presence)
+			}
+		}
+	}
+	return list
+}
+
+// Unadvised returns a HibernationStart for each hibernated session that has got
+// no Advice. The log may lack that event, and without it the session is not
+// extended. The caller must queue the result after all queued events.
+//
+// Limit: A session with HibernationStart.Until is left out, and ends at that
+// time. Its host does not report the end, which may have passed.
+func (l *Local) Unadvised() (list []push.Event) {
+	for account, sessions := range l.sessions {
+		for _, s := range sessions {
+			if s.announced && s.hibernated && s.unadvised && s.until.IsZero() {
+				id := push.SessionID{Account: account, ID: s.id}
+				list = append(list, push.HibernationStart{Session: id})
 			}
 		}
 	}

@@ -48,6 +48,8 @@ const maxUnverified = 1 << 20
 type QueuedEvent struct {
 	raw    []byte // the encoded event
 	Wanted bool   // a caller waits for the Decision
+	// announces is set if the event only repeats the state of a session.
+	announces bool
 
 	// The fields Origin, Batch and Index are set when the event is in flight.
 
@@ -66,18 +68,27 @@ func NewQueue(me Origin) *Queue { return &Queue{me: me} }
 
 // BeginIncarnation begins another incarnation of the node. No batch may be in
 // flight. The sessions and then their presences go to the front of the queue,
-// with the given tag. No caller waits for their Decisions.
+// with the given tag. No caller waits for their Decisions. They replace those
+// of earlier incarnations, which would otherwise come later and undo them.
 func (q *Queue) BeginIncarnation(me Origin, tag any, sessions []push.SessionRestored,
 	presences ...push.Event) {
 	q.me, q.lastNumber = me, 0
-	list := make([]*QueuedEvent, 0, len(sessions)+len(presences)+len(q.waiting))
+	others := slices.DeleteFunc(q.waiting, func(e *QueuedEvent) bool { return e.announces })
+	q.waiting = make([]*QueuedEvent, 0, len(sessions)+len(presences)+len(others))
 	for _, ev := range sessions {
-		list = append(list, &QueuedEvent{raw: AppendEvent(nil, ev), Tag: tag})
+		q.Announce(ev, tag)
 	}
 	for _, ev := range presences {
-		list = append(list, &QueuedEvent{raw: AppendEvent(nil, ev), Tag: tag})
+		q.Announce(ev, tag)
 	}
-	q.waiting = append(list, q.waiting...)
+	q.waiting = append(q.waiting, others...)
+}
+
+// Announce queues an event that repeats the state of a session. The next
+// incarnation drops the event if it is still waiting.
+func (q *Queue) Announce(ev push.Event, tag any) {
+	e := q.Add(ev, false, tag)
+	e.announces = true
 }
 
 // Add queues an event.

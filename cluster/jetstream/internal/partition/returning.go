@@ -20,6 +20,10 @@ import (
 //     timing.Lost. So does a session that was resumed on the cut-off node.
 //   - If a newer session ends during the outage, a hibernated session can get
 //     the registration back, even from an older session that is connected.
+//     Its "do not disturb" then holds again.
+//   - A session that begins and is hibernated during an outage stays unbound if
+//     an older one still counts as connected. It is then not extended, and only
+//     calls, archived messages and those of rooms notify its device.
 //   - If the session was resumed on another node while its own node counted as
 //     dead, the returning node pulls it back. It then has the state that this
 //     node reports, until the client connects again.

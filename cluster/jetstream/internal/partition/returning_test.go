@@ -36,6 +36,12 @@ func TestNewestSessionStaysBound(t *testing.T) {
 		"older than push":        {"open a1, login b1, busy a1, back a", "b1"},
 		"older, and both lost":   {"open a1, login a2, busy a1, down a, back a", "a2"},
 
+		"two logins in an outage": {
+			"login b1, down a, unlogged open a2, unlogged open a1, back a", "a1",
+		},
+		"the older of them is repaired": {
+			"login b1, down a, unlogged open a1, unlogged open a2, repair a1, back a", "a2",
+		},
 		"it sleeps, and the newest ends": {
 			"login a1, login b1, login a2, down b, unlogged sleep b1, close a2, back b", "a1",
 		},
@@ -68,6 +74,31 @@ func TestRoomOutlastsNode(t *testing.T) {
 		s.play("login a1, " + steps + ", text a1")
 		require.Positive(t, s.publish(), steps)
 		assert.Equal(t, isExtended, s.bound().Extended, steps)
+	}
+}
+
+// A phone's session must be extended, or it soon leaves its rooms. A session
+// that the phone has resumed or abandoned must not.
+func TestSleepDuringOutage(t *testing.T) {
+	for steps, want := range map[string][]string{
+		"unlogged sleep a1":                                     {"a1"},
+		"down a, unlogged sleep a1":                             {"a1"},
+		"down a, unlogged sleep a1, repair a1":                  {"a1"},
+		"sleep a1, unlogged resume a1, unlogged sleep a1":       {"a1"},
+		"down a, unlogged sleep a1, unlogged resume a1":         nil,
+		"down a, unlogged sleep a1, login b1":                   nil,
+		"down a, unlogged open a2, unlogged sleep a2, login b1": nil,
+	} {
+		s := newOutageStory(t)
+		s.play("login a1, " + steps + ", back a")
+		var extended []string
+		for _, session := range s.Inspect(julietsPhone.Account).Sessions {
+			if session.Extended {
+				extended = append(extended, session.ID)
+			}
+		}
+		assert.Equal(t, want, extended, steps)
+		assert.Equal(t, want != nil, s.bound().Hibernated, steps)
 	}
 }
 
@@ -133,6 +164,13 @@ func (s *outageStory) play(steps string) {
 				s.happens(n.origin, ev)
 			}
 			s.happens(n.origin, n.local.RestoredPresences()...)
+			s.happens(n.origin, n.local.Unadvised()...)
+		case verb == "repair": // as package pushhost tries it during an outage
+			for _, ev := range n.local.Of(id.Account) {
+				if ev.Session == id {
+					n.local.Events(ev, false)
+				}
+			}
 		case verb == "login":
 			s.raise(n, eventOfStep("open", id))
 			s.raise(n, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net"}})
