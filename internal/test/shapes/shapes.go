@@ -212,6 +212,11 @@ var children = []Shape{
 }
 
 var others = []Shape{
+	// The slowest known stanza to parse. This letter is expensive in a domain,
+	// and many addresses of a valid length cost more than one that is too long.
+	`<message type="groupchat" from="r@example.net/n" to="` + Account + `">` +
+		`{<delay xmlns="urn:xmpp:delay" from="` + Shape(strings.Repeat("İ", 150)) + `"/>}` +
+		`</message>`,
 	set + `{<query xmlns="jabber:iq:roster"/>}</iq>`,
 	set + `<jingle xmlns="urn:xmpp:jingle:1" action="session-initiate" sid="~">{<content>` +
 		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="~"/></content>}</jingle></iq>`,
