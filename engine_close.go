@@ -325,13 +325,9 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 		s := en.shard
 		s.mu.Lock()
 		now := e.now()
-		if l := en.storeQueue; l != nil {
-			if !l.nextWrite.IsZero() { // otherwise no write has failed
-				l.nextWrite = now
-			}
-			if l.pausesReads() {
-				l.nextRead = now
-			}
+		if q := en.storeQueue; q != nil {
+			q.readRetry.shortenPause(now)
+			q.writeRetry.shortenPause(now)
 		}
 		e.endHold(en, now)
 		// A needless flush would make the stored snapshot outdated.
@@ -373,8 +369,8 @@ func (e *Engine) isUnfinished(en *entry) bool {
 // waitsForStore reports whether the account has events, removals or health
 // updates that wait for the Store. The shard's mu must be held.
 func (en *entry) waitsForStore() bool {
-	l := en.storeQueue
-	return l != nil && (len(l.deferred) > 0 || len(l.removals) > 0 || len(l.unwritten) > 0)
+	q := en.storeQueue
+	return q != nil && (len(q.deferred) > 0 || len(q.removals) > 0 || len(q.unwritten) > 0)
 }
 
 // hasUnsent reports whether the account has notifications that are pending or
@@ -444,23 +440,23 @@ func (e *Engine) removeAccounts(hadTime bool) error {
 // for an event, it returns ErrClosed. dropDeferred returns the other events,
 // after the unconfirmed removals. The shard's mu must be held.
 func (e *Engine) dropDeferred(en *entry) (undecided []Event) {
-	l := en.storeQueue
-	if l == nil {
+	q := en.storeQueue
+	if q == nil {
 		return nil
 	}
-	for _, rm := range l.removals {
+	for _, rm := range q.removals {
 		undecided = append(undecided, rm.request.ev)
 	}
-	for _, p := range l.deferred {
+	for _, p := range q.deferred {
 		if p.decision != nil {
 			p.err = ErrClosed
 		} else {
 			undecided = append(undecided, p.ev)
 		}
 		p.done.Set(true)
-		e.countDeferred(l, p, -1)
+		e.countDeferred(q, p, -1)
 	}
-	l.deferred = nil
+	q.deferred = nil
 	return undecided
 }
 

@@ -51,12 +51,12 @@ const (
 // shard's mu must be held. decideDeferred releases it while it waits for the
 // host's code.
 func (e *Engine) decideDeferred(en *entry) {
-	l := en.getStoreQueue()
-	l.deciding = true
-	defer func() { l.deciding = false }()
+	q := en.getStoreQueue()
+	q.deciding = true
+	defer func() { q.deciding = false }()
 	readAt := e.now()
-	for len(l.deferred) > 0 {
-		p := l.deferred[0]
+	for len(q.deferred) > 0 {
+		p := q.deferred[0]
 		e.closeExpired(en, p.arrived)
 		hasHooks := p.needs&e.hookNeeds != 0
 		if p.isCall {
@@ -65,13 +65,13 @@ func (e *Engine) decideDeferred(en *entry) {
 		f := Facts{waited: p.waitedUntil(readAt)}
 		if hasHooks {
 			e.reschedule(en) // for earlier events, because hooks can be slow
-			l.work.Since = p.arrived
-			ctx := e.hookContext(&l.work, p.isCall)
-			if !e.callDecisionHooks(ctx, en, p.ev, &f) || len(l.deferred) == 0 {
+			q.work.Since = p.arrived
+			ctx := e.hookContext(&q.work, p.isCall)
+			if !e.callDecisionHooks(ctx, en, p.ev, &f) || len(q.deferred) == 0 {
 				return // Close or AccountRemoved has removed the deferred events
 			}
 		}
-		if l.deferred[0] == p {
+		if q.deferred[0] == p {
 			e.decideOldest(en, &f)
 		}
 	}
@@ -91,14 +91,14 @@ func (e *Engine) closeExpired(en *entry, t time.Time) {
 // decideOldest makes the Decision on the oldest deferred event of an account.
 // The shard's mu must be held.
 func (e *Engine) decideOldest(en *entry, f *Facts) {
-	l := en.storeQueue
-	p := l.deferred[0]
+	q := en.storeQueue
+	p := q.deferred[0]
 	var d Decision
 	e.applyInBackground(en, p.ev, f, &d)
 	e.storeLogins(en, &d.Effects)
-	l.deferred[0] = nil
-	l.deferred = l.deferred[1:]
-	e.countDeferred(l, p, -1)
+	q.deferred[0] = nil
+	q.deferred = q.deferred[1:]
+	e.countDeferred(q, p, -1)
 	p.answer(&d, nil)
 }
 
@@ -106,19 +106,19 @@ func (e *Engine) decideOldest(en *entry, f *Facts) {
 // registrations nor for hooks any longer.
 func (e *Engine) giveUpOldest(en *entry) {
 	var f Facts
-	if l := en.storeQueue; !l.deciding {
-		f.waited = l.deferred[0].waitedUntil(e.now())
+	if q := en.storeQueue; !q.deciding {
+		f.waited = q.deferred[0].waitedUntil(e.now())
 	}
 	e.decideOldest(en, &f)
 }
 
-// countDeferred counts an event that was added to l.deferred if sign is 1, or
+// countDeferred counts an event that was added to q.deferred if sign is 1, or
 // removed from it if sign is -1. The shard's mu must be held.
-func (e *Engine) countDeferred(l *storeQueue, p *deferredEvent, sign int) {
-	l.weight += sign * p.weight
+func (e *Engine) countDeferred(q *storeQueue, p *deferredEvent, sign int) {
+	q.weight += sign * p.weight
 	if p.isCall {
-		l.phoneCalls += sign
-		l.work.CallWaits().Set(l.phoneCalls > 0)
+		q.phoneCalls += sign
+		q.work.CallWaits().Set(q.phoneCalls > 0)
 	}
 	e.deferredCount.Add(int64(sign))
 	e.deferredWeight.Add(int64(sign * p.weight))
@@ -217,7 +217,7 @@ var errHurried = errors.New("a phone call cannot wait for the answer")
 // deferEvent must be called with the shard's mu held, and releases it.
 func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	d *Decision) error {
-	l := en.getStoreQueue()
+	q := en.getStoreQueue()
 	if e.isFull(en, 1) && n&updatesSession == 0 {
 		e.reschedule(en)
 		en.shard.mu.Unlock()
@@ -226,30 +226,30 @@ func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	}
 	p := newDeferredEvent(ev, n, e.arrival(line.WorkOf(ctx)), d)
 	p.deferredAt = toInstant(e.now())
-	weightBefore := l.weight
-	l.deferred = append(l.deferred, p)
-	e.countDeferred(l, p, 1)
-	for l.weight > weightBefore && e.isFull(en, 2) && !en.Loaded() {
+	weightBefore := q.weight
+	q.deferred = append(q.deferred, p)
+	e.countDeferred(q, p, 1)
+	for q.weight > weightBefore && e.isFull(en, 2) && !en.Loaded() {
 		e.giveUpOldest(en)
 	}
 	// Start a read, unless one is scheduled or decideDeferred is running.
-	if l.nextRead.IsZero() && !l.deciding {
+	if !q.readRetry.isPausing() && !q.deciding {
 		e.startRead(en)
 	}
-	if p.isCall && l.isReading() {
-		l.readSlot.Hurry()
+	if p.isCall && q.isReading() {
+		q.readSlot.Hurry()
 	}
 	// Do not wait for the Decision if only earlier events need the
 	// registrations, or if the Store probably does not return them soon.
 	now := e.now()
-	mayAnswerSoon := l.deciding || l.isReading() && !l.late && !e.isStoreSilent()
+	mayAnswerSoon := q.deciding || q.isReading() && !q.late && !e.isStoreSilent()
 	if n&needsRegistrations == 0 || !mayAnswerSoon {
 		p.done.Set(true)
-	} else if !l.deciding {
+	} else if !q.deciding {
 		e.storeStats.awaitedSince.CompareAndSwap(0, int64(toInstant(now)))
 	}
 	limit := e.cfg.HookTimeout
-	if line.WorkOf(ctx) != nil && !l.deciding { // other accounts need the caller's worker
+	if line.WorkOf(ctx) != nil && !q.deciding { // other accounts need the caller's worker
 		limit = min(limit, maxHold)
 	}
 	e.reschedule(en)
@@ -279,12 +279,12 @@ var errTooManyDeferred = fmt.Errorf("%w: too many events wait for registrations 
 // their limits. An account's own limit applies only if its own reads fail. The
 // shard's mu must be held.
 func (e *Engine) isFull(en *entry, times int) bool {
-	l := en.storeQueue
-	fails := l.readFails > 0 || l.late
+	q := en.storeQueue
+	fails := q.readRetry.failures > 0 || q.late
 	switch {
-	case l.deciding:
+	case q.deciding:
 		return false
-	case fails && l.weight/times >= maxDeferred:
+	case fails && q.weight/times >= maxDeferred:
 		return true
 	}
 	all := e.deferredWeight.Load()
