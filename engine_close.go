@@ -448,12 +448,12 @@ func (e *Engine) dropDeferred(en *entry) (undecided []Event) {
 		undecided = append(undecided, rm.request.ev)
 	}
 	for _, p := range q.deferred {
-		if p.decision != nil {
+		if p.isWaiting() {
 			p.err = ErrClosed
 		} else {
 			undecided = append(undecided, p.ev)
 		}
-		p.done.Set(true)
+		p.release()
 		e.countDeferred(q, p, -1)
 	}
 	q.deferred = nil

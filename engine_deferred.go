@@ -2,12 +2,10 @@ package push
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/line"
 )
 
@@ -124,13 +122,10 @@ func (e *Engine) countDeferred(q *storeQueue, p *deferredEvent, sign int) {
 	e.deferredWeight.Add(int64(sign * p.weight))
 }
 
-// deferredEvent is an event that waits for the Store. Either the account's
-// registrations must be read before the Decision, or the event changes the
-// registrations in the Store.
-//
-// The shard's mu guards the fields. When await has returned, its caller can
-// read answered and err without mu, because they no longer change.
+// deferredEvent is an event that waits for its account's registrations, or
+// behind such an event. The shard's mu guards the fields.
 type deferredEvent struct {
+	waiter
 	ev      Event
 	arrived time.Time // when the host has reported the event
 	needs   needs
@@ -138,13 +133,6 @@ type deferredEvent struct {
 	isCall  bool // the result of isCallEvent
 	// deferredAt is later than arrived if the event has waited in the host.
 	deferredAt instant
-	// decision is the variable in which Handle expects the Decision. It is nil
-	// if Handle no longer waits.
-	decision *Decision
-	answered bool  // Handle has received the Decision or err
-	err      error // the error for Handle
-	// done is set when Handle must stop waiting, with or without a Decision.
-	done line.Signal
 }
 
 // waitedUntil returns the value of Decision.Waited for a wait that ends at t.
@@ -164,51 +152,6 @@ func (p *deferredEvent) mayNotify() bool {
 		return st.Kind != KindPresence || st.Class > ClassPlain
 	})
 }
-
-// answer passes the Decision and err to Handle, if Handle still waits for them.
-// The shard's mu must be held.
-func (p *deferredEvent) answer(d *Decision, err error) {
-	if p.decision != nil {
-		*p.decision = *d
-		p.decision = nil
-		p.answered = true
-		p.err = err
-	}
-	p.done.Set(true)
-}
-
-// await waits until p.done is set, and returns nil. It returns an error if
-// ctx ends first, or hostcall.ErrOverrun after the time limit. If a phone call
-// waits behind the event, await returns errHurried.
-//
-// When ctx ends, await continues to wait for up to grace, because a Store
-// usually returns soon after its context has ended. await then returns the
-// error of ctx even if p.done is set in this additional time.
-func (p *deferredEvent) await(ctx context.Context, s *shard, limit,
-	grace time.Duration) (err error) {
-	select {
-	case <-p.done.C():
-	case <-ctx.Done():
-		err = ctx.Err()
-		if grace > 0 {
-			select {
-			case <-p.done.C():
-			case <-time.After(grace):
-			}
-		}
-	case <-line.WorkOf(ctx).CallWaits().C():
-		err = errHurried
-	case <-time.After(limit):
-		err = hostcall.ErrOverrun
-	}
-	s.mu.Lock()
-	p.decision = nil
-	s.mu.Unlock()
-	return err
-}
-
-// errHurried is returned by await.
-var errHurried = errors.New("a phone call cannot wait for the answer")
 
 // deferEvent queues an event until the registrations have been read. It waits
 // for the Decision on the event, but not longer than Config.HookTimeout. If
@@ -244,7 +187,7 @@ func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	now := e.now()
 	mayAnswerSoon := q.deciding || q.isReading() && !q.late && !e.isStoreSilent()
 	if n&needsRegistrations == 0 || !mayAnswerSoon {
-		p.done.Set(true)
+		p.release()
 	} else if !q.deciding {
 		e.storeStats.awaitedSince.CompareAndSwap(0, int64(toInstant(now)))
 	}
@@ -294,7 +237,7 @@ func (e *Engine) isFull(en *entry, times int) bool {
 // newDeferredEvent returns a deferredEvent with a copy of ev. Handle expects
 // the Decision in d.
 func newDeferredEvent(ev Event, n needs, arrived time.Time, d *Decision) *deferredEvent {
-	p := &deferredEvent{arrived: arrived, needs: n, decision: d}
+	p := &deferredEvent{waiter: waiter{decision: d}, arrived: arrived, needs: n}
 	size := 0
 	p.ev = copyEvent(ev, func(st Stanza) Stanza {
 		if len(st.XML) > maxCarriedBytes { // too large for a notification
@@ -306,4 +249,23 @@ func newDeferredEvent(ev Event, n needs, arrived time.Time, d *Decision) *deferr
 	p.isCall = isCallEvent(ev)
 	p.weight = 1 + size/deferredBytes
 	return p
+}
+
+// deferredClient returns the device of a session whose SessionOpen or
+// SessionRestored is deferred. It returns "" if there is no such event.
+func (en *entry) deferredClient(session string) (client string) {
+	for _, p := range en.storeQueue.deferred {
+		switch o := p.ev.(type) {
+		case SessionOpen:
+			if o.Session.ID == session {
+				client = deviceOf(o.Client, o.JID)
+			}
+		case SessionRestored:
+			if o.Session.ID == session {
+				client = deviceOf(o.Client, o.JID)
+			}
+		default:
+		}
+	}
+	return client
 }
