@@ -301,6 +301,13 @@ func (e *Effects) copyTo(c *Effects) {
 	}
 }
 
+// addAll appends the elements of more to e.
+func (e *Effects) addAll(more *Effects) {
+	e.Changes = append(e.Changes, more.Changes...)
+	e.Advice = append(e.Advice, more.Advice...)
+	e.Drops = append(e.Drops, more.Drops...)
+}
+
 // clone returns a deep copy.
 func (d *Decision) clone() *Decision {
 	c := new(Decision)

@@ -28,6 +28,7 @@ Answers       Answers.reset
 Decision      Decision.copyTo
 Decision      Decision.reset
 Effects       Effects.Reset
+Effects       Effects.addAll
 Effects       Effects.copyTo
 Effects       Effects.isEmpty
 Effects       cluster/jetstream/internal/partition:State.addAffected
