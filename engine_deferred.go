@@ -49,7 +49,7 @@ const (
 // shard's mu must be held. decideDeferred releases it while it waits for the
 // host's code.
 func (e *Engine) decideDeferred(en *entry) {
-	q := en.getStoreQueue()
+	q := en.ensureStoreQueue()
 	q.deciding = true
 	defer func() { q.deciding = false }()
 	readAt := e.now()
@@ -160,7 +160,7 @@ func (p *deferredEvent) mayNotify() bool {
 // deferEvent must be called with the shard's mu held, and releases it.
 func (e *Engine) deferEvent(ctx context.Context, en *entry, ev Event, n needs,
 	d *Decision) error {
-	q := en.getStoreQueue()
+	q := en.ensureStoreQueue()
 	if e.isFull(en, 1) && n&updatesSession == 0 {
 		e.reschedule(en)
 		en.shard.mu.Unlock()

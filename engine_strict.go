@@ -182,9 +182,9 @@ func newStrict(p *Policy) *strictChecker {
 	}
 }
 
-// account returns what s remembers of the account with a JID in prepared form.
-// s.mu must be held.
-func (s *strictChecker) account(jid string) *strictAccount {
+// ensureAccount returns what s remembers of the account with a JID in prepared
+// form, and adds it if necessary. s.mu must be held.
+func (s *strictChecker) ensureAccount(jid string) *strictAccount {
 	if a := s.accounts[jid]; a != nil {
 		return a
 	}
@@ -319,7 +319,7 @@ func (s *strictChecker) check(ctx context.Context, ev Event, d *Decision) misuse
 		subject:     ev.Subject(),
 		jid:         accountJID(ev),
 	}
-	c.account = s.account(c.jid)
+	c.account = s.ensureAccount(c.jid)
 	c.session = c.account.sessions[c.subject.ID]
 
 	c.checkAccount(ctx)

@@ -259,11 +259,11 @@ func (r *Router) take(id string) *openPublish {
 	return s
 }
 
-// isExpected reports whether a publish waits for a reply with the given sender
+// checkReply reports whether a publish waits for a reply with the given sender
 // and ID. isMessage is set if the reply is a message, and not an IQ. isResult
-// is set if the reply is not an error. If only the sender is wrong, isExpected
+// is set if the reply is not an error. If only the sender is wrong, checkReply
 // records that in the publish.
-func (r *Router) isExpected(sender, id string, isMessage, isResult bool) bool {
+func (r *Router) checkReply(sender, id string, isMessage, isResult bool) bool {
 	if isMessage && isResult { // a message is only answered with an error
 		return false
 	}
@@ -289,9 +289,9 @@ func (r *Router) Reply(from, id string, e *ReplyError) bool {
 }
 
 // deliver passes a reply to the publish that waits for it, and reports whether
-// there is one. The arguments are the same as for Reply and isExpected.
+// there is one. The arguments are the same as for Reply and checkReply.
 func (r *Router) deliver(sender, id string, e *ReplyError, isMessage bool) bool {
-	if !r.isExpected(sender, id, isMessage, e == nil) {
+	if !r.checkReply(sender, id, isMessage, e == nil) {
 		return false
 	}
 	s := r.take(id)
@@ -329,7 +329,7 @@ func (r *Router) readReply(x *stanzaxml.Reader, readAll bool) (bool, error) {
 	id := x.SharedAttr("id")
 	isMessage := kindOf(x) == KindMessage
 	isResult := x.SharedAttr("type") == "result"
-	if !r.isExpected(sender, id, isMessage, isResult) {
+	if !r.checkReply(sender, id, isMessage, isResult) {
 		return false, nil
 	}
 	var re *ReplyError
