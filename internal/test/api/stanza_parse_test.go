@@ -801,3 +801,38 @@ func TestReadStanzaLimits(t *testing.T) {
 		assert.True(t, errors.Is(err, want), "ReadStanza with %d bytes too many: %v", n, err)
 	}
 }
+
+// TestCallerGivesUpByReject checks which <reject/> counts as a <retract/>.
+func TestCallerGivesUpByReject(t *testing.T) {
+	const (
+		caller   = "romeo@example.net"
+		reject   = `<reject xmlns="urn:xmpp:jingle-message:0" id="c"/>`
+		archived = `<stanza-id xmlns="urn:xmpp:sid:0" by="` + juliet + `" id="a1"/>`
+	)
+	wrap := func(from, to, payload string) string {
+		return `<message xmlns="jabber:client" from="` + from + `" to="` + to + `">` +
+			payload + `</message>`
+	}
+	copied := `<sent xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">` +
+		wrap(juliet+"/a", caller, reject) + `</forwarded></sent>`
+	for _, c := range []struct {
+		name, from, to, payload string
+		want                    CallAction
+	}{
+		{"he gives up", caller + "/a", juliet, reject, CallRetract},
+		{"he declines her call", caller + "/a", juliet + "/a", reject, CallReject},
+		{"she declines", juliet + "/a", caller, reject, CallReject},
+		{"she tells her account", strings.ToUpper(juliet) + "/a", juliet, reject, CallReject},
+		{"a copy of her stanza", juliet, juliet + "/b", copied, CallReject},
+		{"XEP-0482", caller + "/a", juliet, `<reject xmlns="urn:xmpp:call-invites:0" id="c"/>`,
+			CallReject},
+	} {
+		st, err := ParseStanzaFor(strings.ToUpper(juliet), []byte(wrap(c.from, c.to, c.payload)))
+		require.NoError(t, err)
+		assert.Equal(t, c.want, st.Details.Call.Action, c.name)
+
+		st, err = ParseStanza("a1", []byte(wrap(c.from, c.to, c.payload+archived)))
+		require.NoError(t, err)
+		assert.Equal(t, c.want, st.Details.Call.Action, "%s, archived", c.name)
+	}
+}
