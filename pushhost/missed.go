@@ -126,6 +126,8 @@ func (s *Session) dueTime(st *push.Stanza, now time.Duration) time.Duration {
 	case s.disconnected:
 		return now + maxMessageDelay + time.Second
 	// Servers hold a room's messages back for inactive clients (XEP-0352).
+	// Limit: So a line that is held back from a connected phone is never due,
+	// even if it mentions the user.
 	case st.Type == push.MessageGroupchat && s.isInRoom(st.From):
 		return 0
 	case timeout > 0:

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"encoding/xml"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -25,10 +26,14 @@ type app struct {
 	enable      string        // the payload of its request, with %s for the token
 	enablesOnce bool          // otherwise it enables push at each login
 	pause       time.Duration // between two of its publishes
-	// read returns what a notification says. If it is nil, the app asks its
-	// server after each notification, and so learns everything.
-	read func(*testing.T, *push.Notification) content
-	// ringsOnlyByPush is set if the app ignores a call in its session.
+	// read sets the class, the badge and the content of a notification.
+	read func(*testing.T, wire, *notification)
+	// asksServer is set if notifications have no content. The app asks its
+	// server after each one, and so learns everything.
+	asksServer bool
+	// ringsOnlyByPush is set if the app ignores a call in its session, and a
+	// <reject/> in a carbon copy (Martin 95b99af, JingleModule.criteria). A push
+	// about a call must name the caller (siskin-im d77818f, CallManager.endCall).
 	ringsOnlyByPush bool
 	// push2 is set if the app gets a notification for each important stanza,
 	// none for other stanzas, and no badge.
@@ -36,8 +41,8 @@ type app struct {
 }
 
 var apps = map[string]app{
-	"plain": {enable: enable("push.example.net", ""), pause: time.Second},
-	"monal": {enable: enable("eu.push.monal-im.org", ""), pause: 20 * time.Second},
+	"plain": plainApp("push.example.net", time.Second),
+	"monal": plainApp("eu.push.monal-im.org", 20*time.Second),
 	"siskin": {
 		enable:          enable("push.example.net", siskinOptions()),
 		enablesOnce:     true,
@@ -48,12 +53,37 @@ var apps = map[string]app{
 	"push2": {enable: enablePush2(), pause: time.Second, read: readEnvelope, push2: true},
 }
 
+func plainApp(service string, pause time.Duration) app {
+	return app{enable: enable(service, ""), pause: pause, read: readForm, asksServer: true}
+}
+
+// wire is what a push service receives.
+type wire struct {
+	stanza string
+	// envelope is the content of Push 2.0. It is not encrypted, because that
+	// would take as long as the rest of the story.
+	envelope []byte
+}
+
+func wireOf(t *testing.T, n push.Notification) (w wire) {
+	if n.IsPush2() && len(n.Carried) > 0 {
+		var err error
+		w.envelope, err = n.Carried[0].Envelope(juliet, 2847)
+		require.NoError(t, err)
+		n.Carried = nil
+	}
+	w.stanza = string(n.AppendStanza(nil, domain, "p"))
+	return w
+}
+
+func (w wire) has(text string) bool { return strings.Contains(w.stanza, text) }
+
 // A notification is what a phone gets from its push service.
 type notification struct {
 	publish  *publish
 	at       time.Time
 	class    push.Class
-	endsCall bool
+	endsCall bool // the library means it so; this only names the kind of a fault
 	badge    int
 	isLost   bool // a test keeps it from the phone
 	content
@@ -71,6 +101,7 @@ var (
 	encode    = base64.StdEncoding.EncodeToString
 	siskinKey = []byte("0123456789abcdef")
 	encrypted = regexp.MustCompile(`iv="([^"]*)"[^>]*>([^<]*)<`)
+	count     = regexp.MustCompile(`"message-count"><value>(\d+)<`)
 	callID    = regexp.MustCompile(`jingle-message:0["'] id=["'](\w+)`)
 )
 
@@ -96,11 +127,29 @@ func enablePush2() string {
 		`<auth-secret>` + encode(keys.Secret) + `</auth-secret></send></match></enable>`
 }
 
+// readForm reads plain XEP-0357. Its form does not tell a call from a message,
+// so the library's class stands for what the app learns from its server.
+func readForm(_ *testing.T, w wire, n *notification) {
+	if match := count.FindStringSubmatch(w.stanza); match != nil {
+		n.badge, _ = strconv.Atoi(match[1])
+	}
+	if w.has("last-message-body") {
+		n.class = max(n.publish.Class, push.ClassImportant)
+	}
+}
+
 // readJSON decrypts the payload of Tigase's extension.
-func readJSON(t *testing.T, n *push.Notification) (c content) {
-	match := encrypted.FindStringSubmatch(string(n.AppendStanza(nil, domain, "p")))
+func readJSON(t *testing.T, w wire, n *notification) {
+	switch {
+	case w.has(`type="voip"`):
+		n.class = push.ClassUrgent
+	case w.has(">high</priority>"):
+		n.class = push.ClassImportant
+	}
+	match := encrypted.FindStringSubmatch(w.stanza)
 	if match == nil {
-		return c
+		readForm(t, w, n)
+		return
 	}
 	iv, err := base64.StdEncoding.DecodeString(match[1])
 	require.NoError(t, err)
@@ -112,18 +161,26 @@ func readJSON(t *testing.T, n *push.Notification) (c content) {
 	require.NoError(t, err)
 	plain, err := gcm.Open(nil, iv, secret, nil)
 	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(plain, &c))
-	return c
+	var payload struct {
+		content
+		Unread int
+	}
+	require.NoError(t, json.Unmarshal(plain, &payload))
+	n.content = payload.content
+	n.badge = payload.Unread
 }
 
-// readEnvelope reads the content of Push 2.0. It skips the encryption, which
-// would take as long as the rest of the story.
-func readEnvelope(t *testing.T, n *push.Notification) (c content) {
-	if len(n.Carried) == 0 {
-		return c
+// readEnvelope reads a notification of Push 2.0.
+func readEnvelope(t *testing.T, w wire, n *notification) {
+	switch {
+	case w.has("<voip/>"):
+		n.class = push.ClassUrgent
+	case w.has(">normal</priority>"):
+		n.class = push.ClassImportant
 	}
-	plain, err := n.Carried[0].Envelope(juliet, 2847)
-	require.NoError(t, err)
+	if w.envelope == nil {
+		return
+	}
 	var envelope struct {
 		Message struct {
 			From string `xml:"from,attr"`
@@ -131,14 +188,13 @@ func readEnvelope(t *testing.T, n *push.Notification) (c content) {
 			Body string `xml:"body"`
 		} `xml:"content>forwarded>message"`
 	}
-	require.NoError(t, xml.Unmarshal(plain, &envelope))
-	c.Sender, _, _ = strings.Cut(envelope.Message.From, "/")
-	c.Text = envelope.Message.Body
-	c.MessageID = envelope.Message.ID
-	if match := callID.FindSubmatch(plain); match != nil {
-		c.CallID = string(match[1])
+	require.NoError(t, xml.Unmarshal(w.envelope, &envelope))
+	n.Sender, _, _ = strings.Cut(envelope.Message.From, "/")
+	n.Text = envelope.Message.Body
+	n.MessageID = envelope.Message.ID
+	if match := callID.FindSubmatch(w.envelope); match != nil {
+		n.CallID = string(match[1])
 	}
-	return c
 }
 
 // newsID returns the ID of the news that c is about, if c shows that.

@@ -21,8 +21,8 @@ type limit struct {
 var limits = map[string]limit{
 	"silence: the server holds the line back": {
 		story: "plain open holds: line",
-		file:  "docs/rules.md",
-		words: "Your server holds the message back from an inactive client",
+		file:  "pushhost/missed.go",
+		words: "a line that is held back from a connected phone is never due",
 	},
 	"silence: a missed call whose publish is lost, and the app connects": {
 		story: "siskin out down: call login",
@@ -38,6 +38,11 @@ var limits = map[string]limit{
 		story: "siskin open busy: call nurse-call",
 		file:  "account_calls.go",
 		words: "A waiting call hides an earlier call",
+	},
+	"rings on: she has answered on a client without push": {
+		story: "siskin asleep accepts: call laptop-proceeds",
+		file:  "account_calls.go",
+		words: "a session without push could be Siskin's own",
 	},
 	"rings on: another call hides the end": {
 		story: "siskin asleep slow: call nurse-call hangup",
@@ -56,12 +61,12 @@ var limits = map[string]limit{
 	},
 	"ring: again, after a missing reply": {
 		story: "plain asleep mute: call",
-		file:  "docs/guarantees.md",
+		file:  "docs/limits.md",
 		words: "The push service's reply gets lost",
 	},
 	"alert: again, after a missing reply": {
 		story: "plain asleep mute: romeo",
-		file:  "docs/guarantees.md",
+		file:  "docs/limits.md",
 		words: "The push service's reply gets lost",
 	},
 	"alert: for forgotten news": {

@@ -54,7 +54,8 @@ func (w *world) addNews(chat string) *news {
 func (w *world) newFact(on *client) *fact {
 	f := &fact{at: time.Now(), on: on}
 	for _, c := range w.phones {
-		c.screen.views[f] = &view{link: c.link, received: c == on, acked: c == on}
+		isHere := c == on
+		c.screen.views[f] = &view{link: c.link, delivered: isHere, received: isHere, acked: isHere}
 	}
 	return f
 }
@@ -128,7 +129,8 @@ type screen struct {
 // fact that may have been told, and allows one unless the fact was surely told.
 type view struct {
 	link        link          // of the phone, when the fact happened
-	received    bool          // in a session
+	delivered   bool          // a session has brought its stanza
+	received    bool          // and the app has understood that stanza
 	acked       bool          // the phone has acknowledged it
 	maybeTold   bool          // a notification may have told it
 	toldBy      *publish      // the publish that has surely told it, or nil
@@ -179,6 +181,10 @@ func (s *screen) receive(stanzas []stanza) {
 	for _, st := range stanzas {
 		for _, f := range st.facts {
 			v := s.view(f)
+			v.delivered = true
+			if st.isCopiedReject && s.app.ringsOnlyByPush {
+				continue
+			}
 			v.received = true
 			v.acked = v.acked || !s.phone.noAcks
 		}

@@ -94,7 +94,15 @@ func (s *screen) isAlertLate(m *news) bool {
 
 // names reports whether the app can take n for a notification about this call.
 func (s *screen) names(n notification, call *news) bool {
-	return s.app.read == nil || n.CallID == call.id
+	return s.app.asksServer || n.CallID == call.id
+}
+
+// stops reports whether n stops the ringing of a call that has ended.
+func (s *screen) stops(n notification, call *news) bool {
+	if s.app.ringsOnlyByPush && n.Sender != call.chat {
+		return false
+	}
+	return s.names(n, call) && n.MessageID != call.id
 }
 
 func (s *screen) ring(n notification) {
@@ -191,6 +199,8 @@ func (s *screen) hasConnectedAfterLoss(call *news) bool {
 func (s *screen) ringsOnKind(call *news) string {
 	end := s.view(call.ended)
 	switch {
+	case s.app.ringsOnlyByPush && call.answer == "proceed" && s.world.story.has("accepts"):
+		return "rings on: she has answered on a client without push"
 	case end.hiddenBy != nil && end.hiddenBy.CallID != "":
 		return "rings on: another call hides the end"
 	case end.hiddenBy != nil && s.hasFailedSince(call.ended):
@@ -251,7 +261,7 @@ func (s *screen) alert(n notification) {
 		s.fault(s.needlessAlertKind(subjects))
 	case !slices.ContainsFunc(covered, isUntold):
 		s.fault("alert: again, after a missing reply")
-	case s.app.read != nil:
+	case !s.app.asksServer:
 		s.judgeText(n, subjects)
 	}
 	for _, m := range covered {
@@ -390,9 +400,9 @@ func (s *screen) learnChanges(n notification) {
 		learn(m.read)
 		switch {
 		case m.ended == nil:
-		case s.names(n, m) && n.MessageID != m.id:
+		case s.stops(n, m):
 			learn(m.ended)
-		case n.endsCall && !s.app.push2:
+		case n.endsCall && !s.app.push2 && !s.names(n, m):
 			s.view(m.ended).hiddenBy = &n
 		}
 	}

@@ -107,6 +107,21 @@ func TestLongerStories(t *testing.T) {
 	r.check("testdata/longer.txt")
 }
 
+// TestAnswersInTwoStanzas plays calls that she answers or declines as most apps
+// do: with one stanza to her own account, and one to the caller.
+func TestAnswersInTwoStanzas(t *testing.T) {
+	testenv.Long(t)
+	r := newReport(t)
+	for _, app := range []string{"plain", "siskin", "push2"} {
+		for _, link := range []string{"asleep", "out", "open", "dead"} {
+			for _, answer := range []string{"laptop-proceeds", "laptop-rejects"} {
+				r.explore(parse(app+" "+link+" accepts: call "+answer), 1)
+			}
+		}
+	}
+	r.check("testdata/accepts.txt")
+}
+
 // TestMendedStories plays stories that once had a fault.
 func TestMendedStories(t *testing.T) {
 	for _, text := range []string{
@@ -122,6 +137,8 @@ func TestMendedStories(t *testing.T) {
 		"siskin out quick: call romeo hangup",
 		"siskin out: call busy hangup laptop-writes",
 		"siskin asleep busy: romeo romeo romeo-retracts",
+		"siskin asleep accepts: call laptop-rejects",
+		"siskin asleep: call resumes laptop-rejects",
 		"push2 out quick: line call peeks",
 	} {
 		res := player{}.play(t, parse(text))
@@ -162,6 +179,23 @@ func TestOracle(t *testing.T) {
 	finds("text: a wrong sender", "siskin out: romeo", fromNurse)
 	early := func(n *notification) { n.at = n.at.Truncate(time.Minute) }
 	finds("pause: too short", "monal out: romeo nurse", early)
+	fromJuliet := func(n *notification) { n.Sender = juliet }
+	finds("rings on", "siskin out: call hangup", fromJuliet)
+}
+
+// TestOracleReadsTheWire checks that the oracle notices if stanzas are wrong.
+func TestOracleReadsTheWire(t *testing.T) {
+	for _, c := range []struct{ kind, story, old, new string }{
+		{"no ring", "siskin out: call", `type="voip"`, ""},
+		{"ring: the call is over", "siskin out: call hangup", ` iv=`, ` type="voip" iv=`},
+		{"no ring", "push2 out: call", "<voip/>", ""},
+		{"ring: the call is over", "push2 out: call hangup", "</priority>", "</priority><voip/>"},
+		{"silence: a message", "plain out: romeo", "last-message-body", "x"},
+		{"badge: too low", "plain out: romeo", "message-count", "x"},
+	} {
+		p := player{rewrite: strings.NewReplacer(c.old, c.new)}
+		assert.Contains(t, p.play(t, parse(c.story)).kinds, c.kind, c.story)
+	}
 }
 
 // TestExplore plays as many stories as its flags say. It has no counts to

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,6 +40,7 @@ type world struct {
 	recoveredAt time.Time // when the push service last became fine
 	publishes   chan *publish
 	tamper      func(*notification) // see player
+	rewrite     *strings.Replacer   // see player
 
 	news        []*news
 	days        int       // the number of steps "day"
@@ -79,6 +81,8 @@ type stanza struct {
 	facts    []*fact // what its reader learns
 	dull     bool    // it is held back from an inactive client
 	storable bool    // it can be stored offline
+
+	isCopiedReject bool // it is the carbon copy of a <reject/>
 }
 
 // archived is a stanza in the archive of Juliet or of the room.
@@ -318,9 +322,23 @@ func (w *world) routeOut(sender *client, s stanza) {
 	a := w.addToArchive(juliet, s)
 	w.reportMessage(a.id, a.xml)
 	for _, c := range w.clients {
-		if c != sender {
-			w.send(c, stanza{xml: carbon(c.jid(), a.xml), facts: s.facts, dull: s.dull})
+		if c == sender {
+			continue
 		}
+		copied := stanza{xml: carbon(c.jid(), a.xml), facts: s.facts, dull: s.dull}
+		copied.isCopiedReject = strings.Contains(s.xml, "<reject ")
+		w.send(c, copied)
+	}
+}
+
+// routeToSelf routes a message to her own account. s.xml is only its payload.
+func (w *world) routeToSelf(sender *client, s stanza) {
+	s.xml = message(sender.jid(), juliet, "chat", w.newID(), s.xml)
+	w.fromClient(sender, s.xml)
+	a := w.addToArchive(juliet, s)
+	w.reportMessage(a.id, a.xml)
+	for _, c := range w.clients {
+		w.send(c, a.stanza)
 	}
 }
 
@@ -380,7 +398,7 @@ func (w *world) addToArchive(owner string, s stanza) archived {
 
 // unfetched returns the archived stanzas that a phone has not received.
 func (w *world) unfetched(c *client) []archived {
-	isNew := func(f *fact) bool { return !c.screen.view(f).received }
+	isNew := func(f *fact) bool { return !c.screen.view(f).delivered }
 	var list []archived
 	for _, a := range w.archive {
 		if slices.ContainsFunc(a.facts, isNew) {

@@ -108,16 +108,12 @@ func (w *world) serve(p *publish) {
 		return
 	}
 	for _, part := range p.Split() {
-		n := notification{
-			publish:  p,
-			at:       time.Now(),
-			class:    part.Class,
-			endsCall: part.CallEnd,
-			badge:    part.Unread,
+		received := wireOf(w.t, part)
+		if w.rewrite != nil {
+			received.stanza = w.rewrite.Replace(received.stanza)
 		}
-		if s.app.read != nil {
-			n.content = s.app.read(w.t, &part)
-		}
+		n := notification{publish: p, at: time.Now(), endsCall: part.CallEnd}
+		s.app.read(w.t, received, &n)
 		w.log.Info("PUSH", "to", s.phone.name, "class", n.class, "end", n.endsCall,
 			"badge", n.badge, "content", n.content)
 		if w.tamper != nil {

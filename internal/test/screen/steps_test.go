@@ -127,7 +127,15 @@ func (w *world) offerAnswers(m menu, c *client) {
 func (w *world) answerCall(c *client, call *news, answer string) {
 	call.answer = answer
 	call.ended = w.newFact(c)
-	w.routeOut(c, stanza{xml: jingle(answer, call.id, ""), facts: []*fact{call.ended}})
+	facts := []*fact{call.ended}
+	if w.story.has("accepts") {
+		first := answer
+		if answer == "proceed" {
+			first = "accept"
+		}
+		w.routeToSelf(c, stanza{xml: jingle(first, call.id, ""), facts: facts})
+	}
+	w.routeOut(c, stanza{xml: jingle(answer, call.id, ""), facts: facts})
 }
 
 // offerLinks lets the phone c come and go. The steps of the second phone begin

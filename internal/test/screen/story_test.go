@@ -24,11 +24,12 @@ type story struct {
 }
 
 var options = []string{
-	"alone",  // the laptop is off until Juliet uses it
-	"tablet", // she has a second phone with the app "plain", which is asleep
-	"holds",  // the server holds dull stanzas back from the phone (XEP-0352)
-	"quick",  // a step takes 0.3 instead of 3 seconds
-	"grace",  // Policy.Grace is set; all other settings have their defaults
+	"alone",   // the laptop is off until Juliet uses it
+	"tablet",  // she has a second phone with the app "plain", which is asleep
+	"holds",   // the server holds dull stanzas back from the phone (XEP-0352)
+	"accepts", // her clients first tell her own account that they answer or decline
+	"quick",   // a step takes 0.3 instead of 3 seconds
+	"grace",   // Policy.Grace is set; all other settings have their defaults
 }
 
 // trouble matches the words of stories that do not happen every day.
@@ -42,6 +43,8 @@ type player struct {
 	pick  func(names ...string) string
 	// tamper changes a notification on its way from the service to the phone.
 	tamper func(*notification)
+	// rewrite changes a stanza on its way to the service.
+	rewrite *strings.Replacer
 }
 
 type result struct {
@@ -61,6 +64,7 @@ func (p player) play(t *testing.T, s story) (res result) {
 			mood:      fine,
 			publishes: make(chan *publish),
 			tamper:    p.tamper,
+			rewrite:   p.rewrite,
 		}
 		w.setUp()
 		res.possible = w.take(s.steps...)
