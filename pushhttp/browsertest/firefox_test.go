@@ -114,7 +114,7 @@ func TestCallsInExamplePage(t *testing.T) {
 	rejectOnLaptop(f, service, laptop, romeo)
 
 	// She opens the page while Romeo calls three times. The push service is slow
-	// with a fourth call. From then on, only the page learns of the ends.
+	// with two more calls. From then on, only the page learns of the ends.
 	for _, id := range []string{"missed", "taken", "refused"} {
 		held := service.hold()
 		tellJuliet(t, romeo, propose(id))
@@ -124,6 +124,8 @@ func TestCallsInExamplePage(t *testing.T) {
 	held := service.hold()
 	tellJuliet(t, romeo, propose("slow"))
 	slow := receive(t, held, "the call")
+	tellJuliet(t, romeo, propose("siskin"))
+	fromSiskin := receive(t, held, "the call")
 	f.logIn(server.page)
 	script[any](f, inPage, clearMessages)
 
@@ -135,20 +137,33 @@ func TestCallsInExamplePage(t *testing.T) {
 	f.awaitText("romeo@localhost\nMissed call")
 	f.awaitBanners(incomingCall, incomingCall)
 
-	// She takes one call on her laptop, and refuses the other.
+	// She takes one call on her laptop, and refuses the other. Then Romeo refuses
+	// a call of hers. She has missed none of them.
+	script[any](f, inPage, clearMessages)
 	tell(t, laptop, "romeo@localhost/web", endCall("proceed", "taken"))
 	f.awaitBanners(incomingCall)
 	tell(t, laptop, "romeo@localhost/web", endCall("reject", "refused"))
 	f.awaitBanners()
+	tell(t, laptop, "romeo@localhost", propose("hers"))
+	tell(t, romeo, laptop.JID, endCall("reject", "hers"))
 
 	// The page asks for carbon copies, so it must show their texts.
 	tell(t, romeo, laptop.JID, "<body>For the laptop</body>")
 	f.awaitText("romeo@localhost\nFor the laptop")
+	assert.NotContains(t, script[string](f, inPage, `return document.body.innerText`), "Missed")
 
 	// The slow call arrives after its end.
 	script[any](f, inPage, clearMessages)
 	service.release(t, slow)
 	f.awaitText("Missed call")
+	f.awaitBanners()
+
+	// A caller on Siskin gives up with <reject/>.
+	script[any](f, inPage, clearMessages)
+	service.release(t, fromSiskin)
+	f.awaitBanners(incomingCall)
+	tellJuliet(t, romeo, endCall("reject", "siskin"))
+	f.awaitText("romeo@localhost\nMissed call")
 	f.awaitBanners()
 
 	reuseCallIDs(f, romeo)

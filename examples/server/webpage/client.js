@@ -23,9 +23,22 @@ const nsCarbons = 'urn:xmpp:carbons:2';
 
 // These are the namespaces of calls (XEP-0353, XEP-0482), and the elements with
 // which each side ends the ringing.
-const nsCalls = ['urn:xmpp:jingle-message:0', 'urn:xmpp:call-invites:0'];
+const nsJingleMessage = 'urn:xmpp:jingle-message:0';
+const nsCalls = [nsJingleMessage, 'urn:xmpp:call-invites:0'];
 const endsOfCaller = ['retract', 'finish'];
 const endsOfUser = ['proceed', 'accept', 'reject', 'finish', 'left'];
+
+/**
+ * actionOfCaller returns what an element means if the caller has sent it. Siskin
+ * gives up with <reject/> instead of <retract/> (JingleSession.terminate). With
+ * XEP-0482, a <reject/> only says that one of the invited people has declined.
+ * @param {Element} e
+ * @returns {string}
+ */
+function actionOfCaller(e) {
+  const givesUp = e.namespaceURI === nsJingleMessage && e.localName === 'reject';
+  return givesUp ? 'retract' : e.localName;
+}
 
 /**
  * A CallEnd is an element that ends the ringing. Its sender is a bare JID.
@@ -52,7 +65,7 @@ class Client {
     const elements = [];
     let wake = () => {};
     const fail = new Promise((_, reject) => { this.socket.onclose = () => reject(new Error('The connection has ended.')); });
-    fail.catch(() => say('Not connected.'));
+    fail.catch(() => say('Not connected. Reload this page to log in.'));
     this.socket.onmessage = e => {
       elements.push(new DOMParser().parseFromString(e.data, 'text/xml').documentElement);
       wake();
@@ -96,6 +109,7 @@ class Client {
       if (e.getAttribute('type') === 'result') answer.resolve(e);
       else answer.reject(new Error(e.getElementsByTagName('text')[0]?.textContent || 'The server refused.'));
     } else if (e.localName === 'iq' && ['get', 'set'].includes(e.getAttribute('type'))) {
+      // This also answers a ping. The server would disconnect a silent page.
       this.send(el('iq', { xmlns: 'jabber:client', type: 'error', id: e.getAttribute('id'), to: e.getAttribute('from') ?? this.domain },
         el('error', { xmlns: 'jabber:client', type: 'cancel' }, el('service-unavailable', { xmlns: 'urn:ietf:params:xml:ns:xmpp-stanzas' }))));
     } else if (e.localName === 'message') {
@@ -130,8 +144,9 @@ class Client {
     const byUser = sender === this.account;
     const ends = byUser ? endsOfUser : endsOfCaller;
     for (const child of message.children) {
-      if (nsCalls.includes(child.namespaceURI) && ends.includes(child.localName)) {
-        this.onCallEnd({ id: child.getAttribute('id'), action: child.localName, sender, byUser });
+      const action = byUser ? child.localName : actionOfCaller(child);
+      if (nsCalls.includes(child.namespaceURI) && ends.includes(action)) {
+        this.onCallEnd({ id: child.getAttribute('id'), action, sender, byUser });
       }
     }
   }

@@ -23,6 +23,21 @@ function hasOvertaken(shown, call) {
   return [call.title, call.to].includes(shown.title) && call.time - shown.time < 60_000;
 }
 
+/**
+ * keepForPage stores a message until the page is opened. It never fails, because
+ * the message must be shown even if the browser's storage is full.
+ * @param {Summary} m
+ * @returns {Promise<void>}
+ */
+async function keepForPage(m) {
+  try {
+    const cache = await caches.open('messages');
+    await cache.put(`/message/${Date.now()}-${Math.random()}`, new Response(JSON.stringify(m)));
+  } catch (e) {
+    console.warn('The message was not stored.', e);
+  }
+}
+
 self.addEventListener('push', event => {
   let m = { title: 'Messages', body: 'New Message!', time: Date.now() };
   try { m = { ...m, ...event.data.json() }; } catch { /* the message has no content */ }
@@ -31,7 +46,7 @@ self.addEventListener('push', event => {
   const tag = m.call ?? (rings ? `call:${m.from}` : m.occupant ?? m.from);
   // The lock lets the end of a call wait until the call is shown.
   event.waitUntil(navigator.locks.request(`banner:${tag}`, async () => {
-    await (await caches.open('messages')).put(`/message/${Date.now()}-${Math.random()}`, new Response(JSON.stringify(m)));
+    await keepForPage(m); // first, because a click on the banner opens the page
     // Firefox's own banners have three places for requireInteraction. Closing a
     // banner frees its place, but replacing it does not (nsXULAlerts.cpp).
     if (rings || m.call) {
