@@ -179,6 +179,9 @@ func bareJIDs(list *element.Element) ([]string, error) {
 func (sess *session) queryArchive(iq *element.Element) *element.Element {
 	q := iq.First()
 	a := sess.acct
+	a.mu.Lock() // waits for a message that has its number, but is not yet written
+	latest := a.srv.messages.Load()
+	a.mu.Unlock()
 	if err := a.srv.db.Settle(); err != nil {
 		return element.Error(iq, "wait", "internal-server-error")
 	}
@@ -196,6 +199,7 @@ func (sess *session) queryArchive(iq *element.Element) *element.Element {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	sess.queriedUpTo = latest
 	if !sess.uses.archive {
 		sess.uses.archive = true
 		sess.save()
@@ -211,6 +215,16 @@ func (sess *session) queryArchive(iq *element.Element) *element.Element {
 		fin.Set("complete", "true")
 	}
 	return element.Result(iq, fin.Add(p.summary))
+}
+
+// hasCaughtUp reports whether the client uses the archive, and needs no further
+// copy of m. A message that has arrived after its query is still news to it,
+// unless it has got a carbon copy.
+func (sess *session) hasCaughtUp(m *message) bool {
+	if !sess.uses.archive || !m.inArchive() {
+		return false
+	}
+	return m.number <= sess.queriedUpTo || slices.Contains(m.reached, sess)
 }
 
 // startTag is an SQL expression for the start tag of a stored message. In the

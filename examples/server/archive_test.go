@@ -354,3 +354,81 @@ func TestNamespaceBomb(t *testing.T) {
 		}
 	})
 }
+
+// bindCounting logs Juliet's phone in without presence, and counts its texts.
+func (w *world) bindCounting() (*peer.Client, *bodies) {
+	w.t.Helper()
+	got := &bodies{seen: make(map[string]int)}
+	login := w.login("juliet", "phone")
+	login.Got = got.got
+	phone, err := peer.Connect(pipe(w.srv.ServeClient), login)
+	w.ok(err)
+	return phone, got
+}
+
+// A message arrives between a client's query and its presence.
+func TestMessageAfterQuery(t *testing.T) {
+	for name, prepare := range map[string]func(w *world, phone *peer.Client){
+		"offline":     func(*world, *peer.Client) {},
+		"carbon copy": func(w *world, phone *peer.Client) { w.ok(phone.EnableCarbons(w.ctx())) },
+		"negative priority": func(w *world, phone *peer.Client) {
+			w.ok(phone.Raw([]byte(`<presence><priority>-1</priority></presence>`)))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(w *world) { w.writeAroundQuery(prepare) })
+		})
+	}
+	t.Run("queue of an older session", func(t *testing.T) {
+		bubble(t, func(w *world) {
+			w.drop(w.connect("juliet", "old"))
+			w.writeAroundQuery(func(*world, *peer.Client) {})
+		})
+	})
+}
+
+// writeAroundQuery lets Romeo write before and after the phone's query, and
+// checks that the phone gets each text once.
+func (w *world) writeAroundQuery(prepare func(w *world, phone *peer.Client)) {
+	romeo := w.connect("romeo", "balcony")
+	romeo.Chat("juliet@localhost", "first")
+	settle()
+	phone, got := w.bindCounting()
+	prepare(w, phone)
+	archive(w.t, phone)
+	romeo.Chat("juliet@localhost", "second")
+	settle()
+	w.ok(phone.Available())
+	settle()
+	assert.Equal(w.t, map[string]int{"first": 1, "second": 1}, got.seen)
+}
+
+// After the first page of a query, the client sends its presence, perhaps to a
+// restarted server. Then it reads on.
+func TestPresenceBetweenPages(t *testing.T) {
+	for _, restarts := range []bool{false, true} {
+		onDisk(t, func(w *world, dir string) {
+			w.restart(dir, "juliet:pw", "romeo:pw")
+			romeo := w.connect("romeo", "balcony")
+			romeo.Chat("juliet@localhost", "first")
+			romeo.Chat("juliet@localhost", "second")
+			settle()
+			phone, got := w.bindCounting()
+			set := element.New(nsRSM, "set").Add(element.New(nsRSM, "max").Add("1"))
+			fin, err := phone.Request(w.ctx(), "set", "", element.New(nsMAM, "query").Add(set))
+			w.ok(err)
+			settle()
+			if restarts {
+				w.restart(dir, "juliet:pw", "romeo:pw")
+				phone = w.resume(phone)
+			}
+			w.ok(phone.Available())
+			set = set.Copy().Add(element.New(nsRSM, "after").Add(fin.Find("last").Text()))
+			_, err = phone.Request(w.ctx(), "set", "", element.New(nsMAM, "query").Add(set))
+			w.ok(err)
+			settle()
+			want := map[string]int{"first": 1, "second": 1}
+			assert.Equal(w.t, want, got.seen, "restarts: %v", restarts)
+		})
+	}
+}

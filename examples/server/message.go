@@ -334,7 +334,7 @@ func (sess *session) deliverOffline() {
 	a.offline = nil
 	for _, m := range ms {
 		a.removeOffline(m)
-		if sess.uses.archive && m.inArchive() { // the client should not get it twice
+		if sess.hasCaughtUp(m) {
 			a.markAcked(m)
 			continue
 		}

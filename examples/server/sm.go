@@ -443,7 +443,7 @@ func (sess *session) passOn(next *session, queue []outgoing, fetches bool) {
 			continue
 		}
 		switch {
-		case fetches && m.inArchive():
+		case fetches && next.hasCaughtUp(m):
 			m.reached = append(m.reached, next)
 			a.markAcked(m)
 		case !m.offline:
