@@ -98,8 +98,8 @@ func (sess *session) read(stream *stream) error {
 	}
 }
 
-// takeFrom reports whether the stream still belongs to the session. If so, and
-// e is a stanza, takeFrom counts it for stream management.
+// takeFrom reports whether the stream still belongs to the session. If so, e
+// answers a ping, and a stanza is counted for stream management.
 func (sess *session) takeFrom(stream *stream, e *element.Element) bool {
 	sess.acct.mu.Lock()
 	defer sess.acct.mu.Unlock()
@@ -107,6 +107,7 @@ func (sess *session) takeFrom(stream *stream, e *element.Element) bool {
 	if sess.ended || isLeaving || sess.stream != stream {
 		return false
 	}
+	sess.stopPingTimer()
 	if e.Name.Space == "" && sess.sm != nil {
 		sess.sm.handled++
 	}

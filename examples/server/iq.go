@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/webpush"
@@ -132,9 +131,10 @@ func (s *Server) discoInfo(iq *element.Element) *element.Element {
 	// profanity 0.13 looks for publish options here, and not at the account
 	// (connection_supports in src/xmpp/connection.c).
 	features := []string{
-		nsDiscoInfo, nsDiscoItems, nsPing, nsCarbons, nsRoster, nsMAM, push.NS, "msgoffline",
+		nsDiscoInfo, nsDiscoItems, nsPing, nsCarbons, nsRoster, nsMAM, "msgoffline",
 		nsPrivate, nsPubsubOpts,
 	}
+	features = append(features, s.push.offer().Features()...)
 	if s.push.web != nil {
 		features = append(features, webpush.Feature)
 	}

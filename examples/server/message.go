@@ -85,10 +85,12 @@ func (a *account) receiveUnarchived(m *message, to address, direct *session) []*
 	st := m.el
 	switch st.Get("type") {
 	case "error":
+		a.reportMessage(m)
 		if direct != nil {
 			direct.send(outgoing{el: st, id: m.id})
 		}
 	case "headline":
+		a.reportMessage(m)
 		for _, sess := range recipients(direct, a.available()) {
 			if sess.wants(st) {
 				sess.send(outgoing{el: st, id: m.id})

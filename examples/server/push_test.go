@@ -69,6 +69,19 @@ func TestIntegration(t *testing.T) {
 	require.NotContains(t, logged.String(), "pushhost:")
 }
 
+func TestDomainAnnouncesPush(t *testing.T) {
+	bubble(t, func(w *world) {
+		phone := w.connect("juliet", "phone")
+		info, err := phone.Request(w.ctx(), "get", "localhost", element.New(nsDiscoInfo, "query"))
+		w.ok(err)
+		var features []string
+		for _, f := range info.First().Children() {
+			features = append(features, f.Get("var"))
+		}
+		assert.Subset(w.t, features, push.Offer{Presence: true}.Features())
+	})
+}
+
 // These tests check that the operator learns of a phone that cannot register.
 
 // registering returns the command with which Conversations registers at its
@@ -316,6 +329,23 @@ func TestNodeRevoked(t *testing.T) {
 		romeo.Chat("juliet@localhost", "two")
 		w.published(time.Second)
 		romeo.Close()
+	})
+}
+
+// The server must report a headline too, although it does not store one.
+func TestHeadlineRevokesNode(t *testing.T) {
+	bubble(t, func(w *world) {
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		phone.Close()
+		notice := element.New(nsPubsub, "pubsub", "node", "n1").Add(
+			element.New(nsPubsub, "affiliation", "jid", "juliet@localhost", "affiliation", "none"))
+		headline := element.New("", "message",
+			"type", "headline", "from", pushDomain, "to", "juliet@localhost")
+		w.ok(w.svc.Send(headline.Add(notice)))
+		settle()
+		w.connect("romeo", "balcony").Chat("juliet@localhost", "hello")
+		w.published(time.Minute)
 	})
 }
 

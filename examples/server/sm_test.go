@@ -260,6 +260,31 @@ func TestClientState(t *testing.T) {
 	})
 }
 
+// Romeo types while the phone is inactive. His text ends that, but a receipt
+// does not.
+func TestHeldTyping(t *testing.T) {
+	const chat = `<message type="chat" to="juliet@localhost">`
+	for next, stillTypes := range map[string]bool{
+		`<body>hello</body>`: false,
+		`<body>hello</body><active xmlns="` + nsChatStates + `"/>`: false,
+		`<received xmlns="urn:xmpp:receipts" id="1"/>`:             true,
+	} {
+		bubble(t, func(w *world) {
+			romeo := w.connect("romeo", "balcony")
+			phone := w.connect("juliet", "phone")
+			w.ok(phone.Nonza(element.New(nsCSI, "inactive")))
+			settle()
+			w.ok(romeo.Raw([]byte(chat + `<composing xmlns="` + nsChatStates + `"/></message>`)))
+			w.ok(romeo.Raw([]byte(chat + next + `</message>`)))
+			settle()
+			phone.Receive(w.soon(), isTyping) // it may come before the text
+			w.ok(phone.Nonza(element.New(nsCSI, "active")))
+			_, err := phone.Receive(w.soon(), isTyping)
+			assert.Equal(w.t, stillTypes, err == nil, next)
+		})
+	}
+}
+
 // TestClosedUnacknowledged ends the session of a phone that has not
 // acknowledged a message. The phone must be notified, even though a laptop has
 // received the message.

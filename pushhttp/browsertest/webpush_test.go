@@ -2,6 +2,7 @@ package browsertest
 
 import (
 	"bufio"
+	"crypto/rand"
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
@@ -19,11 +20,13 @@ import (
 	permissions "github.com/chromedp/cdproto/browser"
 	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/serviceworker"
+	"github.com/chromedp/cdproto/storage"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/device"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -225,6 +228,7 @@ func TestWebPush(t *testing.T) {
 	assert.Len(t, eval[string](s, `window.subscribedWith`), 87,
 		"want the server's key, which is 65 bytes in base64url")
 	s.shot("webpush-page")
+	answerPings(s, server.logIn(t, "paris", "orchard"))
 
 	s.do(goTo(url + "domain")) // the page is closed, and its connection with it
 	awaitSessionEnd(t, server.inspector)
@@ -236,9 +240,10 @@ func TestWebPush(t *testing.T) {
 	assert.Equal(t, "It is the east", m["body"])
 
 	shown := s.notifications()
-	call(s, serviceworker.DeliverPushMessage, serviceworker.DeliverPushMessageParams{
+	message := serviceworker.DeliverPushMessageParams{
 		Origin: origin, RegistrationID: serviceworker.RegistrationID(<-registration), Data: plain,
-	})
+	}
+	call(s, serviceworker.DeliverPushMessage, message)
 	assert.Equal(t, "romeo@localhost: It is the east", receive(t, shown, "the notification"))
 	s.do(goTo(url))
 	s.see("It is the east")
@@ -250,4 +255,31 @@ func TestWebPush(t *testing.T) {
 	promised[bool](s, writeAs+`('romeo', 'orchard', 'juliet@localhost', 'Arise')`)
 	s.see("Arise")
 	assert.Equal(t, 1, strings.Count(s.text(), "It is the east"))
+
+	// A message is shown even if the service worker cannot store it.
+	call(s, storage.OverrideQuotaForOrigin,
+		storage.OverrideQuotaForOriginParams{Origin: origin, QuotaSize: new(1.0)})
+	message.Data = `{"title": "tybalt@localhost", "body": "Draw"}`
+	call(s, serviceworker.DeliverPushMessage, message)
+	assert.Equal(t, "tybalt@localhost: Draw", receive(t, shown, "the notification"))
+}
+
+// answerPings checks that the open page stays connected. The server pings it
+// after a message, but not again before it has accepted an answer. So further
+// pings show the result without a wait for the server's timeout.
+func answerPings(s *site, sender *peer.Client) {
+	// The page sends no errors except its answers.
+	eval[string](s, `window.answers = 0;
+		const send = WebSocket.prototype.send;
+		WebSocket.prototype.send = function (text) {
+			send.call(this, text);
+			if (text.includes('service-unavailable')) window.answers++;
+		}; ''`)
+	for until := time.Now().Add(patience); eval[int](s, `window.answers`) < 3; {
+		require.True(s.t, time.Now().Before(until), "the page has not answered three pings")
+		text := rand.Text()
+		tellJuliet(s.t, sender, "<body>"+text+"</body>")
+		s.see(text)
+	}
+	assert.NotContains(s.t, s.text(), "Not connected")
 }

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
+)
+
+// This file pings clients without stream management (XEP-0199 §4.1). If such a
+// client hangs, its device is notified only when its session ends.
+
+// pingTimeout is how long a client with push may stay silent after a ping.
+const pingTimeout = time.Minute
+
+// ping pings the client, unless an earlier ping is unanswered. Any element of
+// the client counts as an answer, and shows package pushhost that the earlier
+// messages have arrived. The account's mutex must be held.
+func (sess *session) ping() {
+	if sess.pingTimer != nil {
+		return
+	}
+	s := sess.acct.srv
+	var timer *time.Timer
+	isUnanswered := func() bool { return sess.pingTimer == timer }
+	expire := func() {
+		// A script that only listens never answers. It can stay, because the
+		// end of its session would notify no device.
+		if sess.mayUsePush() {
+			sess.endIf("the end of a session", "connection-timeout", isUnanswered)
+		}
+	}
+	timer = time.AfterFunc(pingTimeout, func() { s.runSafely("an unanswered ping", expire) })
+	sess.pingTimer = timer
+
+	iq := element.New("", "iq",
+		"type", "get", "id", newID(), "from", s.domain, "to", sess.jid.String())
+	sess.sendNew(iq.Add(element.New(nsPing, "ping")))
+}
+
+// stopPingTimer stops waiting for an answer. The account's mutex must be held.
+func (sess *session) stopPingTimer() {
+	if sess.pingTimer != nil {
+		sess.pingTimer.Stop()
+		sess.pingTimer = nil
+	}
+}
+
+// needsPing reports whether a stanza is important enough to check its arrival.
+// An IQ is not, because a woken app could no longer get it.
+func needsPing(st *element.Element) bool {
+	return st.Name.Local != "iq" && !canWait(st) && !isTyping(st)
+}
+
+// mayUsePush reports whether the session can be that of a device with push.
+// Only the Engine knows, because some apps enable push just at their first
+// login. The account's mutex must not be held.
+func (sess *session) mayUsePush() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	id := sess.push.ID()
+	status, err := sess.acct.srv.push.engine.Inspect(ctx, id.Account)
+	if err != nil {
+		return true // a silent phone would be worse than a disconnected script
+	}
+	return slices.ContainsFunc(status.Sessions, func(s push.SessionStatus) bool {
+		return s.ID == id.ID && (s.IsBound || s.Superseded)
+	})
+}

@@ -1,0 +1,81 @@
+package main
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
+)
+
+// This file tests clients without stream management.
+
+// connectUnmanaged logs in a client of Juliet that has no stream management,
+// and answers no IQ.
+func (w *world) connectUnmanaged(resource string) *peer.Client {
+	w.t.Helper()
+	login := w.login("juliet", resource)
+	login.Resumable = false
+	c, err := peer.Connect(pipe(w.srv.ServeClient), login)
+	w.ok(err)
+	w.ok(c.Available())
+	settle()
+	return c
+}
+
+// The app enables push only at its first login, and hangs after each login.
+func TestHangingPhoneRings(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo := w.connect("romeo", "balcony")
+		phone := w.connectUnmanaged("phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		for _, stanza := range []string{
+			`<message type="chat" to="juliet@localhost"><body>first</body></message>`,
+			`<message type="chat" to="juliet@localhost"><body>second</body></message>`,
+			`<presence type="subscribe" to="juliet@localhost"/>`,
+		} {
+			w.published(time.Hour)
+			w.ok(romeo.Raw([]byte(stanza)))
+			w.published(65*time.Second, "n1 alert")
+			assert.True(w.t, phone.IsGone())
+			phone = w.connectUnmanaged("phone")
+		}
+	})
+}
+
+func TestListeningScriptStays(t *testing.T) {
+	bubble(t, func(w *world) {
+		phone := w.connect("juliet", "phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		script := w.connectUnmanaged("script")
+		romeo := w.connect("romeo", "balcony")
+		romeo.Chat("juliet@localhost", "first")
+		w.published(time.Hour)
+		phone.Close()
+		romeo.Chat("juliet@localhost", "second")
+		w.published(time.Hour, "n1 alert")
+		assert.NoError(w.t, script.Body(w.soon(), "second"))
+		assert.False(w.t, script.IsGone())
+	})
+}
+
+// The web page refuses each IQ. In the background, it may do so late.
+func TestLateRefusalAnswersPing(t *testing.T) {
+	bubble(t, func(w *world) {
+		page := w.connectUnmanaged("page")
+		w.ok(page.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		romeo := w.connect("romeo", "balcony")
+		isPing := func(e *element.Element) bool { return e.Child(nsPing, "ping") != nil }
+		for range 3 {
+			romeo.Chat("juliet@localhost", "hello")
+			ping, err := page.Receive(w.soon(), isPing)
+			w.ok(err)
+			time.Sleep(50 * time.Second)
+			w.ok(page.Send(element.Error(ping, "cancel", "service-unavailable")))
+			w.published(time.Hour)
+		}
+		assert.False(w.t, page.IsGone())
+	})
+}
