@@ -1,7 +1,7 @@
 // Command mellium is a small XMPP server with push notifications, built on
 // mellium.im/xmpp. Its users log in, chat, and get their offline messages. It
 // has no rosters, no archive and no stream management, and drops stanzas that
-// it cannot deliver. It stores no subscription requests, so they wake no phone.
+// it cannot deliver. Each client must answer its pings.
 //
 // Push services are on other domains, and mellium.im/xmpp cannot log in to
 // other servers. With the flag -s2s, the program reaches push services through
@@ -21,6 +21,24 @@
 //
 // The files remote.go and component.go set up push for both ways. In server.go,
 // the comments that begin with "Push:" mark what a server adds for push.
+//
+// # Steps that it leaves out
+//
+// The program takes the steps of docs/hosts.md, with these exceptions:
+//
+//   - It has no Store. After a restart, a phone is silent until its app enables
+//     push again. Only a restart changes an account, so SignOut is not needed.
+//   - It keeps offline messages only in memory, and accepts messages while it
+//     stops. A stop loses them, even if a phone has rung for them.
+//   - It keeps no message that it has written to a client. A hanging phone rings
+//     for a message that is lost, and a logged-out phone is silent while a laptop
+//     gets the messages.
+//   - It has no stream management, so Conversations does not use push.
+//   - It stores no subscription requests, so they wake no phone.
+//   - It reports a room's greeting like any other line, so a phone can ring when
+//     a laptop joins.
+//   - It does not tell rooms that a session has ended. Their lines then ring the
+//     user's phones, even in a channel that only her laptop had joined.
 package main
 
 import (

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,6 +27,7 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -195,6 +197,81 @@ func TestSlowPhoneStays(t *testing.T) {
 			time.Sleep(20 * time.Second)
 			require.NoError(t, phone.Available())
 		}
+	})
+}
+
+const typingNotice = `<composing xmlns="http://jabber.org/protocol/chatstates"/>`
+
+func TestTypingDisplacesNoText(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := startServer(t)
+		romeoWrites(t, s, `<body>Hi</body>`)
+		for range maxOffline {
+			romeoWrites(t, s, typingNotice+`<thread>1</thread><no-store xmlns="urn:xmpp:hints"/>`)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		assert.NoError(t, logInPhone(t, s).Body(ctx, "Hi"))
+	})
+}
+
+// Even a full storage takes each message that is more than a chat state.
+func TestOtherMessagesAreStored(t *testing.T) {
+	for name, payload := range map[string]string{
+		"received":  `<received xmlns="urn:xmpp:receipts" id="1"/>`,
+		"displayed": `<displayed xmlns="urn:xmpp:chat-markers:0" id="1"/>`,
+		"encrypted": `<encrypted xmlns="urn:xmpp:omemo:2"><header sid="1"/></encrypted>`,
+		"propose":   `<propose xmlns="urn:xmpp:jingle-message:0" id="c"/>`,
+		"move":      typingNotice + `<move xmlns="urn:example:chess"/>`,
+		"no-store":  typingNotice + `<body>Hi</body><no-store xmlns="urn:xmpp:hints"/>`,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _ := startServer(t)
+			for range maxOffline {
+				romeoWrites(t, s, `<body>Hi</body>`)
+			}
+			romeoWrites(t, s, payload)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			hasPayload := func(e *element.Element) bool { return e.Find(name) != nil }
+			_, err := logInPhone(t, s).Receive(ctx, hasPayload)
+			assert.NoError(t, err, name)
+		})
+	}
+}
+
+// Only the phone is in a group, and loses its connection. The server must report
+// the room's copies, and return no error, for which the room would remove it.
+func TestGroupRingsAfterSessionEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		link, far := net.Pipe()
+		defer link.Close()
+		var publishes atomic.Int32
+		go otherServer(t, far, func(text []byte) [][]byte {
+			st, _ := push.ParseStanza("", text)
+			assert.Equal(t, pushtest.Service, st.To)
+			publishes.Add(1)
+			const result = `<iq type="result" from=%q to="example.com" id=%q/>`
+			return [][]byte{fmt.Appendf(nil, result, st.To, st.MessageID)}
+		})
+		s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
+		s.addAccount("juliet", "secret")
+		require.NoError(t, s.startComponent(link, push.Policy{}, "secret"))
+		defer s.close(t.Context())
+
+		phone := logInPhone(t, s)
+		fmt.Fprintf(far, `<presence from="room@example.net/juliet" to=%q>
+			<x xmlns="http://jabber.org/protocol/muc#user">
+			<item affiliation="member"/><status code="110"/></x></presence>`, phone.JID)
+		synctest.Wait()
+		phone.Drop()
+		const line = `<message type="groupchat" from="room@example.net/nurse" to=%q>%s</message>`
+		for _, payload := range []string{`<body>Dinner</body>`, typingNotice, `<body>Now</body>`} {
+			time.Sleep(time.Hour)
+			fmt.Fprintf(far, line, phone.JID, payload)
+		}
+		time.Sleep(time.Minute)
+		assert.EqualValues(t, 2, publishes.Load())
 	})
 }
 

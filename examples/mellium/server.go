@@ -153,7 +153,8 @@ const (
 	// maxElement limits each element of a client after the login. A stanza that
 	// mellium.Read accepts can have 16 MiB when it is written, and a client can
 	// return it in an error (RFC 6120 §8.3.1). With a lower limit, the stanza's
-	// sender could end that client's stream.
+	// sender could end that client's stream. The price is that a client which
+	// has logged in can make the server use 1.3 GB, with a tag of 19 MiB.
 	maxElement = 20 << 20
 )
 
@@ -177,7 +178,9 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 // heard.
 //
 // Push: a phone stays silent while the server believes in its connection. So
-// the server ends the stream of a client that does not answer.
+// the server ends the stream of a client that does not answer. That includes
+// clients without push: while a hanging laptop takes the messages, they are not
+// stored, and notify no phone.
 func (s *server) keepAlive(ctx context.Context, c *mellium.Session, heard *atomic.Bool) {
 	for {
 		select {
@@ -334,7 +337,7 @@ func (s *server) deliver(st routedStanza) {
 			}
 		}
 	}
-	if delivered || !st.isChat {
+	if delivered || !st.isChat || isTyping(st.tokens) {
 		return
 	}
 	if len(s.offline[name]) == maxOffline {
@@ -343,6 +346,26 @@ func (s *server) deliver(st routedStanza) {
 	s.offline[name] = append(s.offline[name], st.tokens)
 	// Push: report that the message was stored.
 	s.push.Offline(st.to.String(), st.tokens)
+}
+
+// isTyping reports whether a chat state (XEP-0085) is a message's only content.
+// Such a message is not stored (XEP-0160 §3), because it would displace a text.
+func isTyping(message pushhost.Tokens) bool {
+	hasState := false
+	for _, token := range message[1:] {
+		start, ok := token.(xml.StartElement)
+		if !ok || start.Name == (xml.Name{Space: stanza.NSClient, Local: "thread"}) {
+			continue
+		}
+		switch start.Name.Space {
+		case "http://jabber.org/protocol/chatstates":
+			hasState = true
+		case "urn:xmpp:hints", "urn:xmpp:sid:0", "urn:xmpp:delay": // any message can have these
+		default:
+			return false
+		}
+	}
+	return hasState
 }
 
 // A routedStanza is a stanza, with the facts that the server needs to route it.
