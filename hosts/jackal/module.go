@@ -17,6 +17,36 @@
 // cmd/jackal-push is a complete server. The [README] lists what works and what
 // does not.
 //
+// # Steps that it leaves out
+//
+// jackal and the module take the steps of docs/hosts.md, with these exceptions:
+//
+//   - Clients are not pinged. A hanging phone without stream management stays
+//     silent until its connection ends, and may not even ring then. jackal's
+//     setting send_pings is no cure, because its timeout also ends sessions that
+//     could be resumed.
+//   - A connection stays open if the client does not answer the module's <r/>.
+//     The phone rings, but contacts still see it as online.
+//   - The queue of an ended session is not stored. A phone can ring for a
+//     message that is not archived, and is now lost.
+//   - A new password signs no device out, so a stolen phone is still notified.
+//     Deleting an account does not end its sessions, so a client can enable push
+//     again, and ring for the next owner of the name.
+//   - The blocklist does not apply to components, so their blocked senders can
+//     still ring a phone.
+//   - A component's subscription request is not stored, and wakes no phone that
+//     has logged out.
+//   - A room's greeting is reported like any other line, so a phone can ring
+//     when a laptop joins.
+//   - Rooms are not told that a session has ended. Their lines then ring the
+//     user's phones, even in a channel that only her laptop had joined. If she
+//     has no session left, a room on another server can get an error instead,
+//     remove her, and so fall silent.
+//   - A room's presences are not held back. A busy channel can fill the queue
+//     of a sleeping phone (max_queue_size), which ends its session.
+//   - jackal accepts messages during [Module.Stop], and they notify nobody.
+//   - All domains share one Host, so publishes come from the first domain.
+//
 // [README]: https://github.com/xmpp-push/push/blob/main/hosts/jackal/README.md
 package jackal
 
@@ -172,7 +202,7 @@ func (m *Module) ServerFeatures(ctx context.Context) ([]string, error) {
 // AccountFeatures implements module.Module (XEP-0357 §4.1). The module does not
 // offer Push 2.0, and gives the Engine no access to jackal's contacts.
 func (m *Module) AccountFeatures(context.Context) ([]string, error) {
-	return push.Offer{}.Features(), nil
+	return push.Offer{Presence: true}.Features(), nil
 }
 
 // Start adds the module's handlers to jackal's hooks. It must be called before

@@ -324,6 +324,11 @@ func (m *Module) streamDisconnected(_ context.Context, stm stream, inf *hook.C2S
 	case s == nil:
 	case m.willHibernate(s, inf):
 		m.startHibernation(s)
+	case errors.Is(inf.DisconnectError, xmppparser.ErrStreamClosedByPeer):
+		// Without stream management, this tag shows that the messages have
+		// arrived. jackal does not report it as an element.
+		s.FromClient(pushhost.XML("</stream:stream>"))
+		m.endSession(s)
 	default:
 		m.endSession(s)
 	}

@@ -47,11 +47,41 @@ func TestFeature(t *testing.T) {
 	c := ts.login(juliet, nil)
 	for _, to := range []string{juliet, "localhost"} {
 		info := c.iq("get", to, `<query xmlns='http://jabber.org/protocol/disco#info'/>`)
-		announced := false
+		var features []string
 		for _, f := range info.Find("query").Children() {
-			announced = announced || f.Get("var") == push.NS
+			features = append(features, f.Get("var"))
 		}
-		require.True(t, announced, "%+v", info)
+		require.Subset(t, features, push.Offer{Presence: true}.Features())
+	}
+}
+
+// A client gets a message, and its session ends. Only a logout without stream
+// management shows that the message has arrived.
+func TestLogout(t *testing.T) {
+	for name, c := range map[string]struct {
+		managed   bool
+		end       func(*peer.Client)
+		publishes int
+	}{
+		"logout":          {end: (*peer.Client).Close},
+		"lost connection": {end: (*peer.Client).Drop, publishes: 1},
+		"unacknowledged":  {managed: true, end: (*peer.Client).Close, publishes: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ts, service := ready(t, quick())
+			phone := ts.login(juliet, nil)
+			phone.enablePush("phone")
+			if c.managed {
+				phone.enableSM()
+				phone.Deaf()
+			}
+			ts.login(romeo, nil).message(juliet, "hello")
+			phone.awaitMessage("hello")
+			c.end(phone.Client)
+			ts.decided("session-close", juliet)
+			ts.stop()
+			require.Len(t, service.Seen(), c.publishes)
+		})
 	}
 }
 
