@@ -273,6 +273,7 @@ func answerPings(s *site, sender *peer.Client) {
 		const send = WebSocket.prototype.send;
 		WebSocket.prototype.send = function (text) {
 			send.call(this, text);
+			window.socket = this;
 			if (text.includes('service-unavailable')) window.answers++;
 		}; ''`)
 	for until := time.Now().Add(patience); eval[int](s, `window.answers`) < 3; {
@@ -282,4 +283,7 @@ func answerPings(s *site, sender *peer.Client) {
 		s.see(text)
 	}
 	assert.NotContains(s.t, s.text(), "Not connected")
+	// The last ping may still be on its way. If the page were closed before it
+	// has sent anything, the browser would be notified of the last text.
+	eval[string](s, `window.socket.send('<presence xmlns="jabber:client"/>'); ''`)
 }
