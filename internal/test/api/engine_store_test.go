@@ -685,3 +685,31 @@ func TestDecisionWaited(t *testing.T) {
 		require.NoError(t, e.Close(t.Context()))
 	})
 }
+
+// The answer of Store.Enable is an account's first read. While it is on its
+// way, another process adds a tablet, and the host calls Refresh.
+func TestRefreshDuringFirstEnable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		store := double.NewStore(nil)
+		store.OnEnable = func(ctx context.Context, r Registration, n int) ([]Registration, error) {
+			defer time.Sleep(50 * time.Millisecond)
+			return store.Store.Enable(ctx, r, n)
+		}
+		e := newEngine(t, Config{Publisher: accept, Store: store})
+		handle(t, e, SessionOpen{Session: phoneSession})
+		go func() {
+			assert.NoError(t, e.HandleTo(ctx, PushEnable{Session: phoneSession, Key: phone}, nil))
+		}()
+		synctest.Wait()
+
+		added := Registration{Account: juliet, Key: Key{Service: phone.Service, Node: "tablet"}}
+		_, err := store.Store.Enable(ctx, added, 0)
+		require.NoError(t, err)
+		require.NoError(t, e.Refresh(ctx, juliet))
+		pass(time.Minute)
+		status, err := e.Inspect(ctx, juliet)
+		require.NoError(t, err)
+		assert.Len(t, status.Registrations, 2)
+	})
+}
