@@ -780,3 +780,37 @@ func TestDisableServiceThatIsNotAllowed(t *testing.T) {
 	assert.Empty(t, stored(t, store, juliet))
 	require.NoError(t, e.Close(t.Context()))
 }
+
+// Requests that time out behind a hanging call must not pile up for ever. The
+// Engine refuses further ones at once, until the Store is back.
+func TestRequestsBehindHangingCallAreLimited(t *testing.T) {
+	ctx := context.Background()
+	enable := PushEnable{Session: phoneSession, Key: phone}
+	for name, request := range map[string]func(e *Engine) error{
+		"enable":  func(e *Engine) error { return e.HandleTo(ctx, enable, nil) },
+		"Refresh": func(e *Engine) error { return e.Refresh(ctx, juliet) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			release := make(chan struct{})
+			store := double.NewStore(nil)
+			e := newEngine(t, Config{Publisher: accept, Store: store})
+			handle(t, e, SessionOpen{Session: phoneSession}, enable)
+			store.OnEnable = func(_ context.Context, r Registration,
+				n int) ([]Registration, error) {
+				<-release
+				return store.Store.Enable(ctx, r, n)
+			}
+			assert.ErrorIs(t, e.HandleTo(ctx, enable, nil), ErrStore)
+			for range 1024 {
+				assert.ErrorIs(t, request(e), ErrStore, name)
+			}
+			began := time.Now()
+			assert.ErrorIs(t, request(e), ErrStore, name)
+			assert.Zero(t, time.Since(began), name)
+
+			close(release)
+			synctest.Wait()
+			assert.NoError(t, request(e), name)
+		})
+	}
+}
