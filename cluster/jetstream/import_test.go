@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
@@ -60,6 +62,25 @@ func TestImportFromHangingStore(t *testing.T) {
 	case <-time.After(time.Minute):
 		require.FailNow(t, "Import does not return")
 	}
+}
+
+// Without its encryption key, store/sql lists no devices and returns no error.
+func TestImportWarnsOfUnreadableDevices(t *testing.T) {
+	t.Parallel()
+	keyless := double.NewStore(func(ctx context.Context, _, _ string) error {
+		hostcall.ReportUnreadable(ctx, hostcall.ErrUnreadable)
+		return nil
+	})
+	var log double.Log
+	n := join(t, restrictedConn(t), "a", acceptAll, func(c *Config) {
+		c.Push.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	})
+	_, err := n.Import(t.Context(), keyless, func(yield func(push.Registration, error) bool) {
+		yield(push.Registration{Account: juliet, Key: phone}, nil)
+	})
+	require.NoError(t, err)
+	isLogged := func() bool { return strings.Contains(log.String(), "devices not imported") }
+	require.Eventually(t, isLogged, 20*time.Second, 10*time.Millisecond)
 }
 
 // An event that no owner can read would stop its partition for ever.
