@@ -473,7 +473,7 @@ func (en *entry) dropUnsent() (list []Unsent) {
 		}
 		var eff Effects
 		waiting := len(r.pace.waiting)
-		r.drop(r.pace.abandoned()[:waiting], ReasonClosed, "", &eff)
+		r.drop(r.pace.takeAll()[:waiting], ReasonClosed, "", &eff)
 		for _, d := range eff.Drops {
 			list = append(list, Unsent{Account: en.name, Drop: d})
 		}

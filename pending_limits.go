@@ -245,7 +245,7 @@ func (c *shareCounter) admits(a *Account, i int) bool {
 	if i >= c.end {
 		c.count(a, i)
 	}
-	return c.used < a.policy.share(a.regs[i].pace.cannotWait())
+	return c.used < a.policy.share(a.regs[i].pace.skipsQuietTime())
 }
 
 // count makes the service of a.regs[i] the current one. Publishes of removed

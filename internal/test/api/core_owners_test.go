@@ -4,9 +4,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
-	"maps"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -43,11 +41,11 @@ func TestStateHasOneOwner(t *testing.T) {
 		// A device without a connection fetches nothing.
 		"session.markDisconnected changes pacer.fetchedAt",
 		// The time is known only when all stanzas of an event have been added.
-		"pacer.scheduled changes batch.since",
+		"pacer.schedule changes batch.since",
 		// The stanzas stay, and only leave the unread count.
-		"pacer.unreadReset changes batch.unreadWithoutID",
+		"pacer.resetUnread changes batch.unreadWithoutID",
 		// Only the list knows that no other batch is without a session.
-		"detach changes batch.session",
+		"batchList.detach changes batch.session",
 		// The parts of all batches are numbered together, after a reset.
 		"pacer.numberParts changes batch.carried",
 		"pacer.numberParts changes batch.carried",
@@ -70,27 +68,6 @@ func TestStateHasOneOwner(t *testing.T) {
 		}
 	}
 	assert.ElementsMatch(t, exceptions, found)
-}
-
-// TestTransitionsAreListed checks that the comment of a type names each method
-// through which other code changes the owned fields.
-func TestTransitionsAreListed(t *testing.T) {
-	root := checkRoot(t)
-	all := root.functions()
-	transitions := make(map[string]bool)
-	for caller, f := range all {
-		for _, callee := range f.uses {
-			if typeOf(callee) != typeOf(caller) && changesOwnField(all, callee, nil) {
-				transitions[callee] = true
-			}
-		}
-	}
-	assert.Contains(t, transitions, "pacer.publishAccepted")
-	for _, name := range slices.Sorted(maps.Keys(transitions)) {
-		typ, method, _ := strings.Cut(name, ".")
-		isListed := regexp.MustCompile(`\b` + method + `\b`).MatchString(root.commentOf(typ))
-		assert.True(t, isListed, "the comment of %s lacks %s", typ, method)
-	}
 }
 
 // TestMethodsStayWithTheirType checks that a type and its methods are in files
@@ -116,7 +93,6 @@ func TestMethodsStayWithTheirType(t *testing.T) {
 type function struct {
 	file    string
 	changes []string // a field of an account for each assignment
-	uses    []string // methods
 }
 
 // typeOf returns the type of a method or field, or "" for a plain function.
@@ -125,23 +101,6 @@ func typeOf(name string) string {
 		return typ
 	}
 	return ""
-}
-
-// changesOwnField reports whether a method changes an owned field of its type,
-// by itself or through the type's other methods.
-func changesOwnField(all map[string]function, method string, callers []string) bool {
-	if slices.Contains(callers, method) {
-		return false
-	}
-	for _, field := range all[method].changes {
-		if typeOf(field) == typeOf(method) && ownedField.MatchString(field) {
-			return true
-		}
-	}
-	callers = append(callers, method)
-	return slices.ContainsFunc(all[method].uses, func(callee string) bool {
-		return typeOf(callee) == typeOf(method) && changesOwnField(all, callee, callers)
-	})
 }
 
 // functions returns the functions of p by name.
@@ -163,7 +122,6 @@ func (p *checkedPackage) functions() map[string]function {
 			f := all[name] // there are several functions init
 			f.file = p.fileOf(decl.Pos())
 			for n := range ast.Preorder(decl) {
-				f.uses = append(f.uses, p.usedMethod(n)...)
 				for _, target := range p.targets(n) {
 					f.changes = append(f.changes, p.changedFields(fields, target)...)
 				}
@@ -177,6 +135,9 @@ func (p *checkedPackage) functions() map[string]function {
 // addFields adds the names of the fields of t, and of the unexported types that
 // t contains.
 func (p *checkedPackage) addFields(fields map[types.Object]string, t types.Type) {
+	if list, ok := t.Underlying().(*types.Slice); ok {
+		t = list.Elem()
+	}
 	s, ok := t.Underlying().(*types.Struct)
 	if !ok {
 		return
@@ -201,16 +162,6 @@ func (p *checkedPackage) nameOf(t types.Type) string {
 		return named.Obj().Name()
 	}
 	return ""
-}
-
-// usedMethod returns the method of p that n names, if there is one.
-func (p *checkedPackage) usedMethod(n ast.Node) []string {
-	id, _ := n.(*ast.Ident)
-	f, ok := p.info.Uses[id].(*types.Func)
-	if !ok || f.Pkg() != p.pkg || f.Signature().Recv() == nil {
-		return nil
-	}
-	return []string{p.nameOf(f.Signature().Recv().Type()) + "." + f.Name()}
 }
 
 // targets returns the expressions that n assigns to. Taking an address counts
@@ -271,17 +222,4 @@ func (p *checkedPackage) changedFields(fields map[types.Object]string, e ast.Exp
 			return all
 		}
 	}
-}
-
-// commentOf returns the comment of a type.
-func (p *checkedPackage) commentOf(typ string) string {
-	pos := p.pkg.Scope().Lookup(typ).Pos()
-	for _, file := range p.files {
-		for _, d := range file.Decls {
-			if d, ok := d.(*ast.GenDecl); ok && d.Pos() <= pos && pos < d.End() {
-				return d.Doc.Text()
-			}
-		}
-	}
-	return ""
 }

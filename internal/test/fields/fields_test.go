@@ -37,7 +37,7 @@ Observer      Observers Quick
 Offer         Offer.Features
 Reply         trace:Writer.Reply
 Reply         trace:readPublish
-batch         batch.merged session noRetry
+batch         batch.merge session noRetry
 
 Field         Field.equal
 Registration  Registration.sameRequest Account Key Enabled Health
