@@ -358,7 +358,7 @@ func (e *Engine) isUnfinished(en *entry) bool {
 		if len(r.pace.waiting) == 0 || e.dispatcher.sendCtx.Err() != nil {
 			continue
 		}
-		isDelayed := en.delayedUntil(r) > toInstant(now) || r.pace.backsOff(now)
+		isDelayed := en.delayedUntil(r) > toInstant(now) || r.pace.throttle.backsOff(now)
 		if e.keeper == nil || !isDelayed {
 			return true
 		}
@@ -473,7 +473,7 @@ func (en *entry) dropUnsent() (list []Unsent) {
 		}
 		var eff Effects
 		waiting := len(r.pace.waiting)
-		r.drop(r.pace.takeAll()[:waiting], ReasonClosed, "", &eff)
+		r.drop(r.pace.takeAll()[:waiting], ReasonClosed, &eff)
 		for _, d := range eff.Drops {
 			list = append(list, Unsent{Account: en.name, Drop: d})
 		}

@@ -22,9 +22,8 @@ type Service struct {
 	// window is the current limit for inFlight while the service works.
 	window int
 	// silent contains the accounts whose publishes have got no reply since the
-	// last reply of the service, each between two newlines. It is not a
-	// slice, because Service has to stay comparable.
-	silent string
+	// last reply of the service.
+	silent accountSet
 	// silentAt is when the latest account was added to silent.
 	silentAt time.Time
 	// failures is the number of accounts in silent, at most Policy.BreakAfter.
@@ -145,7 +144,7 @@ func (s *Service) End(account string, reply Reply, now time.Time) {
 		s.Cancel()
 	case reply.Answered(), reply.Failure == ErrNoWayBack:
 		s.reached()
-	case !s.Broken() && strings.Contains(s.silent, "\n"+account+"\n"):
+	case !s.Broken() && s.silent.has(account):
 		s.Cancel()
 	default:
 		s.missed(account, now)
@@ -186,8 +185,8 @@ func (s *Service) missed(account string, now time.Time) {
 	o.late = min(o.late, s.inFlight) // some may have been canceled
 	s.inFlight--
 	switch {
-	case !wasBroken:
-		s.silent += "\n" + account + "\n"
+	case !wasBroken: // one more account has failed, which may break the service
+		s.silent = s.silent.with(account)
 		s.failures++
 		if s.Broken() {
 			o.late = s.inFlight
@@ -195,15 +194,25 @@ func (s *Service) missed(account string, now time.Time) {
 			s.pause(now, account)
 		}
 		s.silentAt = now
-	case o.late > 0:
+	case o.late > 0: // the publish was no probe, so the pauses do not grow
 		o.late--
 		o.pauses = 0
 		s.pause(now, account)
-	case !now.Before(o.probeAt):
+	case !now.Before(o.probeAt): // a probe has failed
 		s.pause(now, account)
-	case account != o.witness:
+	case account != o.witness: // a second account confirms the pause
 		o.confirmed = o.probeAt
 	}
+}
+
+// accountSet is a set of accounts. It is a string, with each account between
+// two newlines, because Service has to stay comparable.
+type accountSet string
+
+func (s accountSet) with(account string) accountSet { return s + accountSet("\n"+account+"\n") }
+
+func (s accountSet) has(account string) bool {
+	return strings.Contains(string(s), "\n"+account+"\n")
 }
 
 // endPause lets a broken service be tried at once.
@@ -215,7 +224,7 @@ func (s *Service) endPause() {
 // pause begins the next pause of a broken service.
 func (s *Service) pause(now time.Time, witness string) {
 	o := &s.outage
-	factor := min(1<<min(o.pauses, 4), 10)
+	factor := min(1<<min(o.pauses, 4), 10) // 1, 2, 4, 8, 10, 10, ...
 	o.probeAt = now.Add(s.policy.ProbeEvery * time.Duration(factor))
 	o.pauses++
 	o.witness = witness

@@ -16,7 +16,8 @@ import (
 // ownedField matches the fields that only the methods of their type may change.
 // A star stands for an assignment to the whole struct.
 var ownedField = regexp.MustCompile(
-	`^(pacer\..*|batch\..*|session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim))$`)
+	`^((pacer|throttle|quietTime|batch)\..*|` +
+		`session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim))$`)
 
 // fieldOfPart maps each struct within a pacer or a batch to the field that
 // contains it. Code can change that field through a pointer to the struct.
@@ -36,10 +37,8 @@ func TestStateHasOneOwner(t *testing.T) {
 	exceptions := []string{
 		// The registration has been read, which changes no notification.
 		"Account.put changes pacer.keyOnly",
-		// Only the account knows which delays were due to its closed sessions.
-		"Account.closeRestoredSessions changes pacer.notBefore",
-		// A device without a connection fetches nothing.
-		"session.markDisconnected changes pacer.fetchedAt",
+		// The class of the earlier publish is unknown.
+		"pacer.awaitEarlierPublish changes throttle.lastClass",
 		// The time is known only when all stanzas of an event have been added.
 		"pacer.schedule changes batch.since",
 		// The stanzas stay, and only leave the unread count.
@@ -59,7 +58,8 @@ func TestStateHasOneOwner(t *testing.T) {
 		}
 		for _, field := range f.changes {
 			isStray := ownedField.MatchString(field) && typeOf(field) != typeOf(name)
-			if field == "batch.*" && typeOf(name) == "pacer" { // it creates its batches
+			isPart := field == "batch.*" || field == "throttle.*" // its container creates it
+			if isPart && (typeOf(name) == "pacer" || typeOf(name) == "batchList") {
 				isStray = false
 			}
 			if isStray || shellFile.MatchString(f.file) {
