@@ -1,12 +1,16 @@
 package push
 
 import (
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/xmpp-push/push/internal/sendqueue"
 )
 
-// This file limits the publishes to one push service, in all and for each
-// account.
+// This file shares a push service among all devices. Service limits the
+// publishes in flight, and is a circuit breaker. shareCounter limits the part
+// of one account, and Account.lane decides who goes first.
 
 // Service is only for code that replaces the [Engine] and the [Dispatcher]. It
 // limits how many publishes to one push service are in flight. If the push
@@ -205,16 +209,6 @@ func (s *Service) missed(account string, now time.Time) {
 	}
 }
 
-// accountSet is a set of accounts. It is a string, with each account between
-// two newlines, because Service has to stay comparable.
-type accountSet string
-
-func (s accountSet) with(account string) accountSet { return s + accountSet("\n"+account+"\n") }
-
-func (s accountSet) has(account string) bool {
-	return strings.Contains(string(s), "\n"+account+"\n")
-}
-
 // endPause lets a broken service be tried at once.
 func (s *Service) endPause() {
 	s.outage.probeAt = time.Time{}
@@ -231,6 +225,16 @@ func (s *Service) pause(now time.Time, witness string) {
 	if s.policy.BreakAfter == 1 { // one account's failure is enough
 		o.confirmed = o.probeAt
 	}
+}
+
+// accountSet is a set of accounts. It is a string, with each account between
+// two newlines, because Service has to stay comparable.
+type accountSet string
+
+func (s accountSet) with(account string) accountSet { return s + accountSet("\n"+account+"\n") }
+
+func (s accountSet) has(account string) bool {
+	return strings.Contains(string(s), "\n"+account+"\n")
 }
 
 // This part limits the slots of a push service that one account can use.
@@ -271,4 +275,46 @@ func (c *shareCounter) count(a *Account, i int) {
 		}
 	}
 	c.end = i
+}
+
+// This part orders the notifications that wait for a slot.
+
+// furtherWithin is the time after a publish in which the push service may hold
+// its reply to the next one back. With fpush, both can be held back.
+const furtherWithin = 3 * fpushInterval
+
+// lane returns the lane in which the notification of r waits for its push
+// service.
+func (a *Account) lane(r *registration, now time.Time) sendqueue.Lane {
+	p := &r.pace
+	switch {
+	case p.hasNewCall():
+		return sendqueue.Call
+	case p.isUnanswered(now) && !p.hasCall():
+		return sendqueue.Ignored
+	case p.throttle.tries > 0 && !p.hasCall():
+		return sendqueue.Retry
+	case p.throttle.tries > 0 || now.Sub(p.throttle.lastPublish.Time()) < furtherWithin:
+		return sendqueue.Further
+	case r.succeeded != 0:
+		return sendqueue.Known
+	}
+	// An account must not get ahead by making up new devices.
+	isIgnored := func(o *registration) bool {
+		return o.Service == r.Service && o.pace.isUnanswered(now)
+	}
+	if len(a.rareFields().removedInFlight) > 0 || slices.ContainsFunc(a.regs, isIgnored) {
+		return sendqueue.Ignored
+	}
+	return sendqueue.New
+}
+
+// isUnanswered reports whether the last publish has ended without a reply, or
+// has waited for one for longer than usual.
+func (p *pacer) isUnanswered(now time.Time) bool {
+	sent := p.throttle.lastPublish.Time()
+	if p.inFlight() {
+		return now.Sub(sent) >= overtakeAfter
+	}
+	return p.throttle.tries > 0 && p.throttle.lastError < toSeconds(sent)
 }

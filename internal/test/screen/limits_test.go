@@ -111,7 +111,7 @@ var limits = map[string]limit{
 	},
 	"text: before its correction, with Push 2.0": {
 		story: "push2 dead: romeo romeo-corrects",
-		file:  "pending_batch.go",
+		file:  "pending_carried.go",
 		words: "browsers and Push 2.0 get the old text",
 	},
 	"no wake-up: the alert's reply is missing": {

@@ -1,0 +1,423 @@
+package push
+
+import (
+	"math"
+	"slices"
+	"time"
+)
+
+// This file determines when the waiting notification of a device is due. It can
+// wait for four things:
+//
+//	it waits for                 see              unless it has
+//	further stanzas              pacer.sendAt     a stanza without a delay
+//	the last publish's reply     pacer.state      more urgent stanzas
+//	a pause after that publish   throttle         more urgent stanzas
+//	a user who wants no alert    quietTime        a call, or its end
+
+// readyAt returns the earliest time at which the waiting notification may be
+// sent, provided that no other one is in flight. The argument delayedUntil is
+// the result of Account.delayedUntil.
+func (p *pacer) readyAt(delayedUntil instant) time.Time {
+	return max(p.sendAt, p.throttle.readyAt(), delayedUntil).Time()
+}
+
+// delayedUntil returns the time until which the waiting notification for r is
+// delayed, or zero if there is no delay. Notifications are delayed during the
+// quiet time of the device (see quietUntil), except for calls. Only the host
+// can delay a call.
+func (a *Account) delayedUntil(r *registration) instant {
+	switch p := &r.pace; {
+	case p.skipsQuietTime():
+		return 0
+	case p.hasCall():
+		return p.quiet.notBefore
+	}
+	return a.quietUntil(r)
+}
+
+// canOvertake reports whether the waiting notification can be sent although the
+// publish in flight has no reply yet. A call, or the end of a call, overtakes
+// any notification. An important stanza, such as a message, overtakes a silent
+// wake-up.
+func (p *pacer) canOvertake() bool {
+	if p.state != paceInFlight || p.keyOnly || len(p.waiting) == 0 {
+		return false
+	}
+	alertFollowsWakeUp := p.throttle.lastClass == ClassPlain && p.waiting.class() >= ClassImportant
+	return p.hasNewCall() || alertFollowsWakeUp
+}
+
+// overtakeAfter is how long a notification waits for the reply to the publish
+// in flight before it overtakes that publish. Most push services reply within
+// this time. Without a reply, the stanzas in flight are sent a second time,
+// together with the more urgent ones.
+const overtakeAfter = time.Second
+
+// overtakesAt returns the time at which the waiting notification overtakes the
+// publish in flight. The argument delayedUntil is the result of
+// Account.delayedUntil.
+func (p *pacer) overtakesAt(delayedUntil instant) instant {
+	return max(p.sendAt, p.throttle.lastPublish+instant(overtakeAfter), delayedUntil)
+}
+
+// flush makes the waiting notification due now, as far as o allows.
+func (p *pacer) flush(now time.Time, o flushOptions) {
+	if o.refused || !p.throttle.backsOff(now) {
+		p.sendAt = toInstant(now)
+		p.throttle.endWaits()
+	}
+	if o.quiet && len(p.waiting) > 0 {
+		p.quiet.waive()
+	}
+}
+
+// endHostDelay ends the delay that postponePublish has begun.
+func (p *pacer) endHostDelay() {
+	p.quiet.delay(0)
+	p.resetPriority(priorityDelayed)
+}
+
+// This part contains the waits that earlier publishes cause.
+
+// A throttle spaces the publishes to one device. It imposes three waits:
+//
+//	wait   follows                          holds back
+//	pause  each publish                     all notifications
+//	retry  a failure, such as a timeout     the notification that has failed
+//	block  a failure that is the device's   all notifications
+//
+// A block is a pause that lasts at least until the retry. All three end early
+// for stanzas that are more urgent than the last publish; see pacer.hasten.
+//
+// A zero time means that there is no such wait or event.
+type throttle struct {
+	pausedUntil instant // the end of the pause or the block
+	retryAt     instant // the time of the next try
+
+	lastPublish  instant     // when the last publish began
+	failingSince instant     // when the current series of failures began
+	lastError    unixSeconds // the last error reply; a success clears it
+	lastWake     unixSeconds // the last silent wake-up
+	tries        int32       // of the pending notification, including one in flight
+	lastClass    Class       // of the last publish
+
+	blocked bool // pausedUntil is the end of a block
+}
+
+// readyAt returns the end of all waits.
+func (t *throttle) readyAt() instant { return max(t.pausedUntil, t.retryAt) }
+
+// backsOff reports whether the next try waits because of an error reply.
+func (t *throttle) backsOff(now time.Time) bool {
+	return t.tries > 0 && t.lastError != 0 && t.retryAt > toInstant(now)
+}
+
+// wakeEvery is the minimum time between two silent wake-ups of a device. If
+// wake-ups used up the limit of a push service such as fpush, they would delay
+// messages and calls.
+const wakeEvery = fpushInterval
+
+// wakeAt returns the earliest time, from sendAt on, for a silent wake-up.
+func (t *throttle) wakeAt(sendAt instant) instant {
+	return max(sendAt, toInstant(t.lastWake.Time().Add(wakeEvery)))
+}
+
+// recordPublish counts a try, and begins a pause of the given interval.
+func (t *throttle) recordPublish(now time.Time, class Class, interval time.Duration) {
+	t.lastClass = class
+	t.lastPublish = toInstant(now)
+	t.tries++
+	t.endRetryWait()
+	if class == ClassPlain {
+		t.lastWake = toSeconds(now)
+	}
+	if interval > 0 {
+		t.pausedUntil = toInstant(now.Add(interval))
+	}
+}
+
+// undoPublish takes back the try and the pause of a publish that was not sent.
+func (t *throttle) undoPublish() {
+	t.tries--
+	t.endWaits()
+}
+
+// recordSuccess forgets all failures.
+func (t *throttle) recordSuccess() {
+	t.lastError = 0
+	t.endFailures()
+}
+
+// recordProgress lets the waits between tries begin anew, because the push
+// service has accepted a part of the notification.
+func (t *throttle) recordProgress() {
+	t.tries = 1
+	t.endFailures()
+}
+
+// recordFailure records an error reply, or a missing reply. A publish that was
+// cut short begins no series of failures.
+func (t *throttle) recordFailure(reply Reply, wasCutShort bool, now time.Time) {
+	// Two tries of a notification are at most an hour apart (see
+	// Policy.minRetryWait). An older error belongs to an earlier notification.
+	isSeriesOver := t.tries == 1 && now.Sub(t.lastError.Time()) > time.Hour
+	if !wasCutShort && (t.failingSince == 0 || isSeriesOver) {
+		t.failingSince = toInstant(now)
+	}
+	if reply.Answered() {
+		t.lastError = toSeconds(now)
+	}
+}
+
+// endFailures ends the series of failures, which lengthens the waits.
+func (t *throttle) endFailures() { t.failingSince = 0 }
+
+// resetTries begins the count for a new notification.
+func (t *throttle) resetTries() { t.tries = 0 }
+
+// shortenBackoff lets the next try be repeated soon if it fails.
+func (t *throttle) shortenBackoff() { t.tries = min(t.tries, 1) }
+
+// A retryPlan says when a failed notification is tried again. The zero plan
+// adds no wait.
+type retryPlan struct {
+	wait   time.Duration
+	blocks bool // the failure counts against the device, so later notifications wait too
+}
+
+// planRetry begins the wait for the next try. If the pause lasts at least as
+// long, it becomes a block.
+func (t *throttle) planRetry(now time.Time, plan retryPlan) {
+	t.retryAt = toInstant(now.Add(plan.wait))
+	if plan.blocks || t.retryAt <= t.pausedUntil {
+		t.block(t.retryAt)
+	}
+}
+
+// cancelRetry is called when no notification is left to try. A block continues,
+// and so does a series of error replies.
+func (t *throttle) cancelRetry() {
+	if !t.blocked {
+		t.retryAt = 0
+	}
+	if t.lastError == 0 {
+		t.endFailures()
+	}
+}
+
+// block lets all notifications wait until the given time.
+//
+// Limit: A call can arrive while an earlier publish is in flight. If the push
+// service answers that publish with a permanent error, the call is blocked too.
+func (t *throttle) block(until instant) {
+	t.pausedUntil = max(t.pausedUntil, until)
+	t.retryAt = until
+	t.blocked = true
+}
+
+// unblock ends a block, because the client may have corrected its cause.
+func (t *throttle) unblock() {
+	if t.blocked {
+		t.endWaits()
+	}
+}
+
+// endWaits ends all three waits.
+func (t *throttle) endWaits() {
+	t.endPause()
+	t.endRetryWait()
+}
+
+// endPause ends the pause after the last publish.
+func (t *throttle) endPause() { t.pausedUntil = 0 }
+
+// endRetryWait forgets the time of the next try. A block continues as a pause.
+func (t *throttle) endRetryWait() {
+	t.retryAt = 0
+	t.blocked = false
+}
+
+// shortenPause applies a shorter interval to the current pause. A block still
+// lasts until the retry.
+func (t *throttle) shortenPause(interval time.Duration) {
+	end := max(t.lastPublish+instant(interval), t.retryAt)
+	t.pausedUntil = min(t.pausedUntil, end)
+}
+
+// restart ends the wait for a retry, and limits the pause to one interval.
+func (t *throttle) restart(now time.Time, interval time.Duration) {
+	t.lastWake = min(t.lastWake, unixSeconds(max(now.Unix(), 0)))
+	t.pausedUntil = min(t.pausedUntil, toInstant(now.Add(interval)))
+	t.endRetryWait()
+	t.endFailures()
+	t.shortenBackoff()
+}
+
+// This part contains the waits that the user or the host wants.
+
+// A quietTime keeps the waiting notification from alerting a user who does not
+// need it now. There are four reasons for that:
+//
+//   - The host has delayed the notification (Notification.NotBefore).
+//   - The device has connected, and is fetching the stanzas by itself.
+//   - The user was recently active on another device (Policy.Grace).
+//   - The user does not want to be disturbed.
+//
+// The last two depend on her sessions, so Account.quietUntil computes the end.
+type quietTime struct {
+	notBefore  instant       // the end of the host's delay, or zero
+	grace      time.Duration // the shortest grace period of the waiting stanzas
+	fetchUntil unixSeconds   // when the device counts as having the stanzas, or zero
+	waived     bool          // none of the reasons applies to this notification
+}
+
+// never is later than any other instant.
+const never = instant(math.MaxInt64)
+
+// quietUntil returns the end of the quiet time of r's device. It checks the
+// reasons at each call, so the quiet time ends as soon as they no longer apply.
+func (a *Account) quietUntil(r *registration) instant {
+	q := &r.pace.quiet
+	switch {
+	case q.waived:
+		return 0
+	case a.mustNotDisturb(r):
+		return never
+	}
+	return max(q.notBefore, q.fetchEnd(), a.graceEnd(r))
+}
+
+// mustNotDisturb reports whether a presence dnd delays the notifications of r.
+// It does not if the client has asked for notifications while the user is away.
+// Siskin's switch for that option reads "When in Away/XA/DND state" (siskin-im
+// issue 11).
+func (a *Account) mustNotDisturb(r *registration) bool {
+	if a.policy.IgnoreDoNotDisturb || wantsAway(r.Wishes) {
+		return false
+	}
+	return slices.ContainsFunc(a.sessions, func(s *session) bool {
+		speaksForAll := a.policy.DoNotDisturbAllDevices && !s.hibernated()
+		return s.dnd && (s.bound == r || speaksForAll)
+	})
+}
+
+// graceEnd returns when the user will have been inactive on her other devices
+// for the grace period, or zero.
+func (a *Account) graceEnd(r *registration) (end instant) {
+	grace := a.currentGrace(r)
+	if grace == 0 {
+		return 0
+	}
+	for _, s := range a.sessions {
+		// An older session of the device claims r, but is not bound to it.
+		isSameDevice := s.bound == r || s.claims(r.Key)
+		if !isSameDevice && !s.hibernated() && s.lastActive != 0 {
+			end = max(end, toInstant(s.lastActive.Time().Add(grace)))
+		}
+	}
+	return end
+}
+
+// currentGrace returns the grace period of the waiting notification for r, as
+// far as the policy or the client still asks for it. The operator may have
+// shortened Policy.Grace since the stanzas arrived, with or without a restart.
+// Each activity of the user would otherwise renew the old period.
+func (a *Account) currentGrace(r *registration) time.Duration {
+	original := r.pace.quiet.grace
+	grace := min(original, a.policy.Grace)
+	if grace == original || !usesPush2(r.Wishes) {
+		return grace
+	}
+	shortest := original // the client may have lengthened all its periods
+	for _, m := range r.Wishes.Push2.Matches {
+		shortest = min(shortest, m.Grace)
+		if m.Grace <= original { // a longer one was not for these stanzas
+			grace = max(grace, m.Grace)
+		}
+	}
+	return max(grace, shortest)
+}
+
+// detail returns the Verdict's Detail for a result of Account.quietUntil.
+func (q *quietTime) detail(until instant) string {
+	switch until {
+	case never:
+		return detailDoNotDisturb
+	case q.notBefore:
+		return detailNotBefore
+	}
+	return detailGrace
+}
+
+// addStanzas records new stanzas with the given grace period. The argument
+// areFirst is set if no others wait.
+func (q *quietTime) addStanzas(grace time.Duration, areFirst bool) {
+	q.endFetch() // the device does not fetch the new stanzas
+	if areFirst || grace < q.grace {
+		q.grace = grace
+	}
+}
+
+// delay keeps the device quiet until the given time. Zero ends the delay.
+func (q *quietTime) delay(until instant) { q.notBefore = until }
+
+// waive lets the waiting notification alert, whatever the user is doing.
+func (q *quietTime) waive() { q.waived = true }
+
+// endWaiver undoes waive, so that the next notification can wait again.
+func (q *quietTime) endWaiver() { q.waived = false }
+
+// reset is called when no notification waits any more.
+func (q *quietTime) reset() { *q = quietTime{grace: q.grace} }
+
+// fetchTime is the time that a connected device gets to fetch its messages. It
+// is well below the half minute for which iOS lets a woken app run.
+const fetchTime = 10 * time.Second
+
+// beginFetch gives the device fetchTime to fetch the stanzas.
+func (q *quietTime) beginFetch(now time.Time) { q.fetchUntil = toSeconds(now.Add(fetchTime)) }
+
+// endFetch stops waiting for the device to fetch the stanzas.
+func (q *quietTime) endFetch() { q.fetchUntil = 0 }
+
+// isFetchOver reports whether the device has had its time to fetch the stanzas.
+func (q *quietTime) isFetchOver(now time.Time) bool {
+	return q.fetchUntil != 0 && toSeconds(now) >= q.fetchUntil
+}
+
+// fetchEnd returns q.fetchUntil as an instant.
+func (q *quietTime) fetchEnd() instant {
+	if q.fetchUntil == 0 {
+		return 0
+	}
+	return toInstant(q.fetchUntil.Time())
+}
+
+// This part tells operators since when a notification is late. No decision
+// depends on it.
+
+// recordWantedDelay updates p.wantedUntil with the result of
+// Account.delayedUntil.
+func (p *pacer) recordWantedDelay(delayedUntil instant, now time.Time) {
+	if p.inFlight() {
+		return
+	}
+	until := max(p.sendAt, delayedUntil)
+	if p.throttle.tries == 0 && !p.throttle.blocked { // otherwise the pause is due to a failure
+		until = max(until, p.throttle.pausedUntil)
+	}
+	if until <= toInstant(now) {
+		until = min(p.wantedUntil, toInstant(now)) // a delay can end early
+	}
+	p.wantedUntil = until
+}
+
+// waitingDue returns when the waiting notification should be sent, or should
+// have been. See RegistrationStatus.Due.
+func (p *pacer) waitingDue() instant { return max(p.waiting.firstArrival(), p.wantedUntil) }
+
+// flightDue returns when the notification in flight should have been sent.
+func (p *pacer) flightDue() instant {
+	return min(max(p.flight.firstArrival(), p.wantedUntil), p.throttle.lastPublish)
+}
