@@ -343,7 +343,7 @@ func (e *Engine) flushAll(ctx context.Context, all []*entry, refused bool) {
 
 // isUnfinished reports whether Close must still do something for an account,
 // because it has unsent notifications or waits for the Store. If there is a
-// Keeper, notifications that are delayed (see Account.delayedUntil) or wait
+// Keeper, notifications that are delayed (see Account.isDelayed) or wait
 // after an error reply do not count. Nor do those for which it is too late to
 // begin a publish. The Keeper stores them. The shard's mu must be held.
 func (e *Engine) isUnfinished(en *entry) bool {
@@ -358,7 +358,7 @@ func (e *Engine) isUnfinished(en *entry) bool {
 		if len(r.pace.waiting) == 0 || e.dispatcher.sendCtx.Err() != nil {
 			continue
 		}
-		isDelayed := en.delayedUntil(r) > toInstant(now) || r.pace.throttle.backsOff(now)
+		isDelayed := en.isDelayed(r, now) || r.pace.throttle.backsOff(now)
 		if e.keeper == nil || !isDelayed {
 			return true
 		}

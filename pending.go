@@ -67,9 +67,9 @@ func (a *Account) Next() time.Time {
 		next = deadline.Earlier(next, p.quiet.fetchEnd().Time())
 		switch {
 		case p.canOvertake():
-			next = deadline.Earlier(next, p.overtakesAt(a.delayedUntil(r)).Time())
+			next = deadline.Earlier(next, a.waitOf(r, overtakeCauses).until.Time())
 		case p.canQueue() && share.admits(a, i):
-			next = deadline.Earlier(next, p.readyAt(a.delayedUntil(r)))
+			next = deadline.Earlier(next, a.waitOf(r, sendCauses).until.Time())
 		}
 	}
 	for _, s := range a.sessions {
@@ -109,13 +109,12 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 		if p.quiet.isFetchOver(now) {
 			r.drop(p.takeFetched(a.isConnected(r)), ReasonLive, e)
 		}
-		held := a.delayedUntil(r)
-		p.recordWantedDelay(held, now)
+		p.recordWantedDelay(a.waitOf(r, wantedCauses).until, now)
 		switch {
-		case p.canOvertake() && toInstant(now) >= p.overtakesAt(held):
+		case p.canOvertake() && a.waitOf(r, overtakeCauses).isOver(now):
 			p.overtake()
 			keys = append(keys, r.Key)
-		case p.canQueue() && !now.Before(p.readyAt(held)) && share.admits(a, i):
+		case p.canQueue() && a.waitOf(r, sendCauses).isOver(now) && share.admits(a, i):
 			p.enqueue()
 			share.used++
 			keys = append(keys, r.Key)
@@ -135,11 +134,8 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 		return Notification{}, false
 	}
 	p := &r.pace
-	alertsWaitUntil := a.quietUntil(r)
-	if r.alertHidesEnd() { // the app would overlook a call's end among alerts
-		alertsWaitUntil = never
-	}
-	p.beginPublish(now, a.policy.traits(r).Interval, alertsWaitUntil)
+	keepAlerts := !a.quietWait(r).isOver(now) || r.alertHidesEnd()
+	p.beginPublish(now, a.policy.traits(r).Interval, keepAlerts)
 	r.stale = false // the woken app updates the alerts that it shows
 	if p.flightAlerts() {
 		r.alerts().markSent(now) // begins Policy.ChatInterval
@@ -263,7 +259,7 @@ func (a *Account) dropExpired(r *registration, now time.Time, e *Effects) {
 // reports whether any are left that can be sent now.
 func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) bool {
 	p := &r.pace
-	if !p.leaveQueue(now, a.delayedUntil(r)) {
+	if !p.leaveQueue(a.isDelayed(r, now)) {
 		return false
 	}
 	if reason := cmp.Or(a.barredReason(r.Service), r.barred); reason != ReasonNone { // R12
@@ -280,7 +276,7 @@ func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) boo
 	}
 	a.dropExpired(r, now, e)
 	// A call that has just expired is a missed call, and waits like a message.
-	if len(p.waiting) == 0 || toInstant(now) < a.delayedUntil(r) {
+	if len(p.waiting) == 0 || a.isDelayed(r, now) {
 		return false
 	}
 	if triesDisabled {

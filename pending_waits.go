@@ -15,25 +15,91 @@ import (
 //	a pause after that publish   throttle         more urgent stanzas
 //	a user who wants no alert    quietTime        a call, or its end
 
-// readyAt returns the earliest time at which the waiting notification may be
-// sent, provided that no other one is in flight. The argument delayedUntil is
-// the result of Account.delayedUntil.
-func (p *pacer) readyAt(delayedUntil instant) time.Time {
-	return max(p.sendAt, p.throttle.readyAt(), delayedUntil).Time()
+// waitOf returns until when the waiting notification of r waits, and why. It
+// considers only the given causes, and returns the one that lasts longest.
+func (a *Account) waitOf(r *registration, causes waitCause) (w wait) {
+	consider := func(cause waitCause, until instant) {
+		if causes&cause != 0 {
+			w.extend(cause, until)
+		}
+	}
+	p := &r.pace
+	consider(forStanzas, p.sendAt)
+	consider(forReply, p.throttle.lastPublish+instant(overtakeAfter))
+	consider(p.throttle.pauseCause(), p.throttle.pausedUntil)
+	consider(forRetry, p.throttle.retryAt)
+	switch {
+	case p.skipsQuietTime():
+	case p.hasCall(): // only the host can delay a call
+		consider(forHost, p.quiet.notBefore)
+	default:
+		quiet := a.quietWait(r)
+		consider(quiet.cause, quiet.until)
+	}
+	return w
 }
 
-// delayedUntil returns the time until which the waiting notification for r is
-// delayed, or zero if there is no delay. Notifications are delayed during the
-// quiet time of the device (see quietUntil), except for calls. Only the host
-// can delay a call.
-func (a *Account) delayedUntil(r *registration) instant {
-	switch p := &r.pace; {
-	case p.skipsQuietTime():
-		return 0
-	case p.hasCall():
-		return p.quiet.notBefore
+// A wait says until when a notification waits, and why. It can be over already.
+type wait struct {
+	until instant
+	cause waitCause
+}
+
+// A waitCause is a reason to wait, or a set of such reasons.
+type waitCause uint8
+
+const (
+	forStanzas waitCause = 1 << iota // further stanzas may follow
+	forReply                         // the publish in flight may still get its reply
+	forPause                         // the device has just been notified
+	forRetry                         // a publish has failed
+
+	// The comment of quietTime describes these four.
+	forHost
+	forFetch
+	forGrace
+	forDoNotDisturb
+)
+
+// These are the sets for Account.waitOf.
+const (
+	// quietCauses keep an alert from a user who does not need it now.
+	quietCauses = forHost | forFetch | forGrace | forDoNotDisturb
+	// wantedCauses are no sign of trouble.
+	wantedCauses = forStanzas | forPause | quietCauses
+	// sendCauses apply while no publish is in flight.
+	sendCauses = wantedCauses | forRetry
+	// overtakeCauses apply if the notification can overtake a publish in flight.
+	overtakeCauses = forStanzas | forReply | quietCauses
+)
+
+// extend replaces w by the given wait if that lasts longer.
+func (w *wait) extend(cause waitCause, until instant) {
+	if until > w.until {
+		*w = wait{until: until, cause: cause}
 	}
-	return a.quietUntil(r)
+}
+
+// isOver reports whether the wait has ended.
+func (w wait) isOver(now time.Time) bool { return toInstant(now) >= w.until }
+
+// detail returns the Verdict's Detail for a wait, or "" if it needs none.
+func (w wait) detail() string {
+	switch w.cause {
+	case forHost:
+		return detailNotBefore
+	case forGrace:
+		return detailGrace
+	case forDoNotDisturb:
+		return detailDoNotDisturb
+	}
+	return ""
+}
+
+// isDelayed reports whether the user or the host wants the waiting notification
+// of r to wait now.
+func (a *Account) isDelayed(r *registration, now time.Time) bool {
+	return !a.waitOf(r, quietCauses).isOver(now)
 }
 
 // canOvertake reports whether the waiting notification can be sent although the
@@ -53,13 +119,6 @@ func (p *pacer) canOvertake() bool {
 // this time. Without a reply, the stanzas in flight are sent a second time,
 // together with the more urgent ones.
 const overtakeAfter = time.Second
-
-// overtakesAt returns the time at which the waiting notification overtakes the
-// publish in flight. The argument delayedUntil is the result of
-// Account.delayedUntil.
-func (p *pacer) overtakesAt(delayedUntil instant) instant {
-	return max(p.sendAt, p.throttle.lastPublish+instant(overtakeAfter), delayedUntil)
-}
 
 // flush makes the waiting notification due now, as far as o allows.
 func (p *pacer) flush(now time.Time, o flushOptions) {
@@ -87,8 +146,9 @@ func (p *pacer) endHostDelay() {
 //	retry  a failure, such as a timeout     the notification that has failed
 //	block  a failure that is the device's   all notifications
 //
-// A block is a pause that lasts at least until the retry. All three end early
-// for stanzas that are more urgent than the last publish; see pacer.hasten.
+// A pause lasts for ServiceTraits.Interval, or else for Policy.MinInterval. A
+// block is a pause that lasts at least until the retry. All three end early for
+// stanzas that are more urgent than the last publish; see pacer.schedule.
 //
 // A zero time means that there is no such wait or event.
 type throttle struct {
@@ -105,8 +165,13 @@ type throttle struct {
 	blocked bool // pausedUntil is the end of a block
 }
 
-// readyAt returns the end of all waits.
-func (t *throttle) readyAt() instant { return max(t.pausedUntil, t.retryAt) }
+// pauseCause returns the cause of the wait that ends at t.pausedUntil.
+func (t *throttle) pauseCause() waitCause {
+	if t.tries > 0 || t.blocked {
+		return forRetry
+	}
+	return forPause
+}
 
 // backsOff reports whether the next try waits because of an error reply.
 func (t *throttle) backsOff(now time.Time) bool {
@@ -264,7 +329,7 @@ func (t *throttle) restart(now time.Time, interval time.Duration) {
 //   - The user was recently active on another device (Policy.Grace).
 //   - The user does not want to be disturbed.
 //
-// The last two depend on her sessions, so Account.quietUntil computes the end.
+// The last two depend on her sessions, so Account.quietWait computes the end.
 type quietTime struct {
 	notBefore  instant       // the end of the host's delay, or zero
 	grace      time.Duration // the shortest grace period of the waiting stanzas
@@ -275,17 +340,20 @@ type quietTime struct {
 // never is later than any other instant.
 const never = instant(math.MaxInt64)
 
-// quietUntil returns the end of the quiet time of r's device. It checks the
-// reasons at each call, so the quiet time ends as soon as they no longer apply.
-func (a *Account) quietUntil(r *registration) instant {
+// quietWait returns the quiet time of r's device, whatever is waiting. It checks
+// the reasons at each call, so the quiet time ends when they no longer apply.
+func (a *Account) quietWait(r *registration) (w wait) {
 	q := &r.pace.quiet
-	switch {
-	case q.waived:
-		return 0
-	case a.mustNotDisturb(r):
-		return never
+	if q.waived {
+		return wait{}
 	}
-	return max(q.notBefore, q.fetchEnd(), a.graceEnd(r))
+	if a.mustNotDisturb(r) {
+		return wait{until: never, cause: forDoNotDisturb}
+	}
+	w.extend(forHost, q.notBefore)
+	w.extend(forFetch, q.fetchEnd())
+	w.extend(forGrace, a.graceEnd(r))
+	return w
 }
 
 // mustNotDisturb reports whether a presence dnd delays the notifications of r.
@@ -339,17 +407,6 @@ func (a *Account) currentGrace(r *registration) time.Duration {
 	return max(grace, shortest)
 }
 
-// detail returns the Verdict's Detail for a result of Account.quietUntil.
-func (q *quietTime) detail(until instant) string {
-	switch until {
-	case never:
-		return detailDoNotDisturb
-	case q.notBefore:
-		return detailNotBefore
-	}
-	return detailGrace
-}
-
 // addStanzas records new stanzas with the given grace period. The argument
 // areFirst is set if no others wait.
 func (q *quietTime) addStanzas(grace time.Duration, areFirst bool) {
@@ -397,15 +454,11 @@ func (q *quietTime) fetchEnd() instant {
 // This part tells operators since when a notification is late. No decision
 // depends on it.
 
-// recordWantedDelay updates p.wantedUntil with the result of
-// Account.delayedUntil.
-func (p *pacer) recordWantedDelay(delayedUntil instant, now time.Time) {
+// recordWantedDelay updates p.wantedUntil. The argument until is the end of the
+// wait for wantedCauses.
+func (p *pacer) recordWantedDelay(until instant, now time.Time) {
 	if p.inFlight() {
 		return
-	}
-	until := max(p.sendAt, delayedUntil)
-	if p.throttle.tries == 0 && !p.throttle.blocked { // otherwise the pause is due to a failure
-		until = max(until, p.throttle.pausedUntil)
 	}
 	if until <= toInstant(now) {
 		until = min(p.wantedUntil, toInstant(now)) // a delay can end early
