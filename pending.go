@@ -229,8 +229,8 @@ func (a *Account) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
 		return
 	}
 	p := &s.bound.pace
-	p.batchFrom(s).addWakeUp(now)
-	p.schedule(toInstant(now), 0)
+	p.add(arrival{kind: arrivalWakeUp, session: s, at: toInstant(now)}, a.policy)
+	p.schedule(timing{sendAt: toInstant(now)})
 	e.addAdvice(a.name, s, a.policy.WakeBefore, ReasonWake)
 }
 

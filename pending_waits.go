@@ -214,9 +214,12 @@ func (t *throttle) recordSuccess() {
 	t.endFailures()
 }
 
-// recordProgress lets the waits between tries begin anew, because the push
-// service has accepted a part of the notification.
-func (t *throttle) recordProgress() {
+// assumeClass sets the class of a publish that another pacer has begun.
+func (t *throttle) assumeClass(c Class) { t.lastClass = c }
+
+// restartTries lets the publish in flight count as the first try, so that the
+// waits between tries begin anew.
+func (t *throttle) restartTries() {
 	t.tries = 1
 	t.endFailures()
 }

@@ -16,13 +16,12 @@ import (
 // ownedField matches the fields that only the methods of their type may change.
 // A star stands for an assignment to the whole struct.
 var ownedField = regexp.MustCompile(
-	`^((pacer|throttle|quietTime|batch)\..*|` +
+	`^((pacer|throttle|quietTime|ringEvidence|batch)\..*|` +
 		`session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim))$`)
 
-// fieldOfPart maps each struct within a pacer or a batch to the field that
+// fieldOfPart maps each struct within a batch to the field that
 // contains it. Code can change that field through a pointer to the struct.
 var fieldOfPart = map[string]string{
-	"ringEvidence":  "pacer.ring",
 	"text":          "batch.text",
 	"carriedStanza": "batch.carried",
 	"pendingStanza": "batch.stanzas",
@@ -37,8 +36,6 @@ func TestStateHasOneOwner(t *testing.T) {
 	exceptions := []string{
 		// The registration has been read, which changes no notification.
 		"Account.put changes pacer.keyOnly",
-		// The class of the earlier publish is unknown.
-		"pacer.awaitEarlierPublish changes throttle.lastClass",
 		// The time is known only when all stanzas of an event have been added.
 		"pacer.schedule changes batch.since",
 		// The stanzas stay, and only leave the unread count.
@@ -58,8 +55,8 @@ func TestStateHasOneOwner(t *testing.T) {
 		}
 		for _, field := range f.changes {
 			isStray := ownedField.MatchString(field) && typeOf(field) != typeOf(name)
-			isPart := field == "batch.*" || field == "throttle.*" // its container creates it
-			if isPart && (typeOf(name) == "pacer" || typeOf(name) == "batchList") {
+			// A list creates its batches, and clears them for reuse.
+			if field == "batch.*" && typeOf(name) == "batchList" {
 				isStray = false
 			}
 			if isStray || shellFile.MatchString(f.file) {
