@@ -161,18 +161,21 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	if reply.isPartial() {
 		p.acceptParts(reply.Accepted)
 	}
-	outcome, wait := a.judgeReply(r, reply, now)
-	res := Result{Outcome: outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
+	j := a.judgeReply(r, reply, now)
+	if j.failed {
+		p.recordFailure(reply, now)
+	}
+	res := Result{Outcome: j.outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
 	p.recordCallReply(reply)
 	r.dropRungCalls(e)
-	if outcome == OutcomeAccepted || reply.Failure == ErrNoWayBack {
+	if j.outcome == OutcomeAccepted || reply.Failure == ErrNoWayBack {
 		r.series().markSent() // the next login may be due to this push; see echoReason
 	}
-	switch outcome {
+	switch j.outcome {
 	case OutcomeAccepted:
 		a.endAccepted(r, now, &res, e)
 	case OutcomeTransient:
-		a.endTransient(r, reply, wait, now, &res, e)
+		a.endTransient(r, reply, j.wait, now, &res, e)
 	case OutcomeTooBig:
 		p.omitText()
 		res.RetryAt = a.retry(r, retryPlan{}, now, e)
@@ -184,7 +187,7 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 		r.setAlerts(nil) // nothing has alerted, so Policy.ChatInterval ends
 		r.giveUp(ReasonVeto, reply.Vetoed, e)
 	default:
-		a.endError(r, reply, wait, now, &res, e)
+		a.endError(r, reply, j.wait, now, &res, e)
 	}
 	return res
 }

@@ -227,15 +227,23 @@ func (t *throttle) restartTries() {
 // recordFailure records an error reply, or a missing reply. A publish that was
 // cut short begins no series of failures.
 func (t *throttle) recordFailure(reply Reply, wasCutShort bool, now time.Time) {
-	// Two tries of a notification are at most an hour apart (see
-	// Policy.minRetryWait). An older error belongs to an earlier notification.
-	isSeriesOver := t.tries == 1 && now.Sub(t.lastError.Time()) > time.Hour
-	if !wasCutShort && (t.failingSince == 0 || isSeriesOver) {
-		t.failingSince = toInstant(now)
+	if !wasCutShort {
+		t.failingSince = t.seriesStart(now)
 	}
 	if reply.Answered() {
 		t.lastError = toSeconds(now)
 	}
+}
+
+// seriesStart returns the start of the series to which a failure now belongs.
+func (t *throttle) seriesStart(now time.Time) instant {
+	// Two tries of a notification are at most an hour apart (see
+	// Policy.minRetryWait). An older error belongs to an earlier notification.
+	isOver := t.tries == 1 && now.Sub(t.lastError.Time()) > time.Hour
+	if t.failingSince == 0 || isOver {
+		return toInstant(now)
+	}
+	return t.failingSince
 }
 
 // endFailures ends the series of failures, which lengthens the waits.
