@@ -36,22 +36,22 @@ var limits = map[string]limit{
 	},
 	"no ring: a second call hides the first": {
 		story: "siskin open busy: call nurse-call",
-		file:  "account_calls.go",
+		file:  "account_calls_siskin.go",
 		words: "A waiting call hides an earlier call",
 	},
 	"rings on: she has answered on a client without push": {
 		story: "siskin asleep accepts: call laptop-proceeds",
-		file:  "account_calls.go",
-		words: "a session without push could be Siskin's own",
+		file:  "account_calls_siskin.go",
+		words: "A session without push could be Siskin's own",
 	},
 	"rings on: another call hides the end": {
 		story: "siskin asleep slow: call nurse-call hangup",
-		file:  "account_calls.go",
+		file:  "account_calls_siskin.go",
 		words: "A waiting call hides an earlier call, and the end of any",
 	},
 	"rings on: an alert hides the end that is tried again": {
 		story: "siskin out quick: call line busy hangup",
-		file:  "account_calls.go",
+		file:  "account_calls_siskin.go",
 		words: "An alert hides an end that is tried again",
 	},
 	"rings on: the call's publish has failed, and the session had the call": {
