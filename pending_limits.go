@@ -147,11 +147,11 @@ func (s *Service) End(account string, reply Reply, now time.Time) {
 	case reply.Vetoed != "", !reply.NotBefore.IsZero(), reply.Failure == ErrUnsendable:
 		s.Cancel()
 	case reply.Answered(), reply.Failure == ErrNoWayBack:
-		s.reached()
+		s.recordReply()
 	case !s.Broken() && s.silent.has(account):
 		s.Cancel()
 	default:
-		s.missed(account, now)
+		s.recordSilence(account, now)
 	}
 }
 
@@ -162,14 +162,14 @@ func (s *Service) End(account string, reply Reply, now time.Time) {
 // Deprecated: Use [Service.End], which prevents that.
 func (s *Service) Done(now time.Time, answered bool) {
 	if answered {
-		s.reached()
+		s.recordReply()
 	} else {
-		s.missed("", now)
+		s.recordSilence("", now)
 	}
 }
 
-// reached records the end of a publish that has reached the service.
-func (s *Service) reached() {
+// recordReply records the end of a publish that has reached the service.
+func (s *Service) recordReply() {
 	if s.Broken() {
 		s.window = 1
 	}
@@ -182,8 +182,8 @@ func (s *Service) reached() {
 	}
 }
 
-// missed records the end of an account's publish without a reply.
-func (s *Service) missed(account string, now time.Time) {
+// recordSilence records the end of an account's publish without a reply.
+func (s *Service) recordSilence(account string, now time.Time) {
 	wasBroken := s.Broken()
 	o := &s.outage
 	o.late = min(o.late, s.inFlight) // some may have been canceled

@@ -69,7 +69,7 @@ const (
 	wantedCauses = forStanzas | forPause | quietCauses
 	// sendCauses apply while no publish is in flight.
 	sendCauses = wantedCauses | forRetry
-	// overtakeCauses apply if the notification can overtake a publish in flight.
+	// overtakeCauses apply if the notification can overtake a publish.
 	overtakeCauses = forStanzas | forReply | quietCauses
 )
 
@@ -351,8 +351,9 @@ type quietTime struct {
 // never is later than any other instant.
 const never = instant(math.MaxInt64)
 
-// quietWait returns the quiet time of r's device, whatever is waiting. It checks
-// the reasons at each call, so the quiet time ends when they no longer apply.
+// quietWait returns the quiet time of r's device, whatever is waiting. It
+// checks the reasons at each call, so the quiet time ends when they no longer
+// apply.
 func (a *Account) quietWait(r *registration) (w wait) {
 	q := &r.pace.quiet
 	if q.waived {
