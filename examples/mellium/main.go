@@ -30,15 +30,15 @@
 //     push again. Only a restart changes an account, so SignOut is not needed.
 //   - It keeps offline messages only in memory, and accepts messages while it
 //     stops. A stop loses them, even if a phone has rung for them.
-//   - It keeps no message that it has written to a client. A hanging phone rings
-//     for a message that is lost, and a logged-out phone is silent while a laptop
-//     gets the messages.
+//   - It keeps no message that it has written to a client. A hanging phone
+//     rings for a message that is lost, and a logged-out phone is silent while
+//     a laptop gets the messages.
 //   - It has no stream management, so Conversations does not use push.
 //   - It stores no subscription requests, so they wake no phone.
-//   - It reports a room's greeting like any other line, so a phone can ring when
-//     a laptop joins.
-//   - It does not tell rooms that a session has ended. Their lines then ring the
-//     user's phones, even in a channel that only her laptop had joined.
+//   - It reports a room's greeting like any other line, so a phone can ring
+//     when a laptop joins.
+//   - It does not tell rooms that a session has ended. Their lines then ring
+//     the user's phones, even in a channel that only her laptop had joined.
 package main
 
 import (

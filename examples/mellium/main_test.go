@@ -240,8 +240,8 @@ func TestOtherMessagesAreStored(t *testing.T) {
 	}
 }
 
-// Only the phone is in a group, and loses its connection. The server must report
-// the room's copies, and return no error, for which the room would remove it.
+// Only the phone is in a group, and loses its connection. The server must
+// report the room's copies. After an error, the room would remove the phone.
 func TestGroupRingsAfterSessionEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		link, far := net.Pipe()

@@ -23,15 +23,15 @@
 //
 //   - Clients are not pinged. A hanging phone without stream management stays
 //     silent until its connection ends, and may not even ring then. jackal's
-//     setting send_pings is no cure, because its timeout also ends sessions that
-//     could be resumed.
+//     setting send_pings is no cure, because its timeout also ends sessions
+//     that could be resumed.
 //   - A connection stays open if the client does not answer the module's <r/>.
 //     The phone rings, but contacts still see it as online.
 //   - The queue of an ended session is not stored. A phone can ring for a
 //     message that is not archived, and is now lost.
 //   - A new password signs no device out, so a stolen phone is still notified.
-//     Deleting an account does not end its sessions, so a client can enable push
-//     again, and ring for the next owner of the name.
+//     Deleting an account does not end its sessions, so a client can enable
+//     push again, and ring for the next owner of the name.
 //   - The blocklist does not apply to components, so their blocked senders can
 //     still ring a phone.
 //   - A component's subscription request is not stored, and wakes no phone that

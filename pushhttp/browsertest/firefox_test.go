@@ -137,8 +137,8 @@ func TestCallsInExamplePage(t *testing.T) {
 	f.awaitText("romeo@localhost\nMissed call")
 	f.awaitBanners(incomingCall, incomingCall)
 
-	// She takes one call on her laptop, and refuses the other. Then Romeo refuses
-	// a call of hers. She has missed none of them.
+	// She takes one call on her laptop, and refuses the other. Then Romeo
+	// refuses a call of hers. She has missed none of them.
 	script[any](f, inPage, clearMessages)
 	tell(t, laptop, "romeo@localhost/web", endCall("proceed", "taken"))
 	f.awaitBanners(incomingCall)
