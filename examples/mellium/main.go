@@ -24,7 +24,7 @@
 //
 // # Steps that it leaves out
 //
-// The program takes the steps of docs/hosts.md, with these exceptions:
+// The program takes the steps of [the guide], with these exceptions:
 //
 //   - It has no Store. After a restart, a phone is silent until its app enables
 //     push again. Only a restart changes an account, so SignOut is not needed.
@@ -39,6 +39,8 @@
 //     when a laptop joins.
 //   - It does not tell rooms that a session has ended. Their lines then ring
 //     the user's phones, even in a channel that only her laptop had joined.
+//
+// [the guide]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
 package main
 
 import (

@@ -19,7 +19,7 @@
 //
 // # Steps that it leaves out
 //
-// jackal and the module take the steps of docs/hosts.md, with these exceptions:
+// jackal and the module take the steps of [the guide], with these exceptions:
 //
 //   - Clients are not pinged. A hanging phone without stream management stays
 //     silent until its connection ends, and may not even ring then. jackal's
@@ -48,6 +48,7 @@
 //   - All domains share one Host, so publishes come from the first domain.
 //
 // [README]: https://github.com/xmpp-push/push/blob/main/hosts/jackal/README.md
+// [the guide]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
 package jackal
 
 import (
