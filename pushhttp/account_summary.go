@@ -19,7 +19,7 @@ func (v *accountPage) addSummary(a *accountInfo, sought *message, wrong int) {
 	troubles = append(troubles, v.explainRooms(a)...)
 
 	v.Details = ownerNote(a.owner)
-	if sought == nil && v.Filter.Sought() && len(v.Unkept) == 0 {
+	if sought == nil && v.Filter.Sought() && v.wasQuiet(a) {
 		v.Details.then("No message, call or wake-up was seen" + v.Node + " around that time.")
 	}
 	if i := slices.IndexFunc(v.Devices, func(d deviceView) bool { return d.Delayed }); i >= 0 {
@@ -48,9 +48,23 @@ func (v *accountPage) addSummary(a *accountInfo, sought *message, wrong int) {
 	v.Summary.then("%v", v.Details)
 }
 
+// wasQuiet reports whether the history shows that nothing arrived around the
+// time that was looked up, not even a background message.
+func (v *accountPage) wasQuiet(a *accountInfo) bool {
+	if v.NoHistory || len(v.Unkept) > 0 || v.Deferred > 0 {
+		return false
+	}
+	arrived := func(m *message) bool { return v.Filter.within(m.raised) }
+	return !slices.ContainsFunc(a.messages, arrived)
+}
+
 // addHeadlines sets the headlines: one for each device with trouble, or one for
 // all devices. Each of the other troubles gets a headline too.
 func (v *accountPage) addHeadlines(others []trouble, messages []*message) {
+	if v.Unreadable {
+		v.Heads = append(v.Heads, phrase(unreadableHead))
+		v.advise(checkKey)
+	}
 	on := 0
 	var limited []time.Time // when the limit switched off devices
 	for i := range v.Devices {
@@ -88,7 +102,7 @@ func (v *accountPage) addHeadlines(others []trouble, messages []*message) {
 	wasMissed := func(m *message) bool { return !m.silent && m.missed() }
 	isConnected := func(s sessionView) bool { return s.State == "connected" }
 	switch {
-	case v.Unavailable && on == 0:
+	case v.Unavailable && !v.Unreadable && on == 0:
 		source := "The database"
 		if v.Owner != "" {
 			source = "The user’s node"

@@ -335,7 +335,7 @@ func TestPendingForRemovedRegistration(t *testing.T) {
 			Bound: phone, IsBound: true, Hibernated: true,
 		},
 			push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
-		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "phone: kept for it")
+		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "phone: asleep")
 		time.Sleep(3 * time.Second) // the Engine no longer expects StanzaQueued
 		assert.Contains(t, s.says("account?jid="+juliet), "phone waiting")
 		for i := range 5 {
@@ -443,10 +443,10 @@ func restarted(t *testing.T, again ...string) (s *scene, repair func()) {
 }
 
 // TestPendingAcrossRestart checks that a notification that is older than the
-// history has a row. That row stays if the messages that are reported again do
-// not say which of them were pending.
+// history has a row. That row stays if messages are reported again, because
+// nothing says which of them were pending.
 func TestPendingAcrossRestart(t *testing.T) {
-	for _, again := range [][]string{nil, {"m0", "m1", "m2"}} {
+	for _, again := range [][]string{nil, {"m1", "m2"}, {"m0", "m1", "m2"}} {
 		synctest.Test(t, func(t *testing.T) {
 			s, repair := restarted(t, again...)
 			const row = `00:01:00 or later\s*2 earlier messages\s*phone `
@@ -463,24 +463,7 @@ func TestPendingAcrossRestart(t *testing.T) {
 	}
 }
 
-// TestReportedAgainAfterRestart checks that pending messages get their time and
-// their notification back if the server reports them again.
-func TestReportedAgainAfterRestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, repair := restarted(t, "m1", "m2")
-		assert.Equal(t, 2, strings.Count(s.says("account?jid="+juliet), "phone waiting"))
-		repair()
-		assert.NotContains(t, s.says("account?jid="+juliet), "earlier message")
-		for _, id := range []string{"m1", "m2"} {
-			story := s.says("story?jid=" + juliet + "&stanza=" + id)
-			assert.Contains(t, story, "00:01:00 or later")
-			assert.Contains(t, story, "This result is a guess.")
-			assert.Contains(t, story, "The push service accepted the notification for phone")
-		}
-	})
-}
-
-// TestQueueAfterRestart is like TestReportedAgainAfterRestart, for a restored
+// TestQueueAfterRestart is like TestPendingAcrossRestart, for a restored
 // session that reports its queue in one event.
 func TestQueueAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -493,8 +476,8 @@ func TestQueueAfterRestart(t *testing.T) {
 		)
 		repair()
 		page := s.says("account?jid=" + juliet)
-		assert.NotContains(t, page, "earlier message")
-		assert.Equal(t, 2, strings.Count(page, "phone alert accepted"))
+		assert.Regexp(t, `2 earlier messages\s*phone alert accepted`, page)
+		assert.Equal(t, 2, strings.Count(page, "phone decided earlier"))
 	})
 }
 

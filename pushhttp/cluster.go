@@ -134,7 +134,7 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 			"The cluster’s log accepts events only while more than half of its "+
 				"servers run. "+advice)
 	case missing != "":
-		more := "The other nodes have taken over its users."
+		more := "The other nodes take over its users."
 		nextStopLosesMajority := len(st.Nodes)-1 <= len(st.Missing)+1
 		if nextStopLosesMajority {
 			more += " If one more node stops, the cluster accepts no more events, " +

@@ -247,7 +247,7 @@ func TestComplaintSilentRoom(t *testing.T) {
 		desktop.Close()
 
 		s.login("phone", "token").Close()
-		s.shows(userPage, "probably in no group chat", "open the app")
+		s.shows(userPage, "no connection that this server knows of", "open the app")
 		s.lacks(userPage, "left its group chats")
 	})
 }

@@ -22,6 +22,9 @@ func (p *Handler) connection(w http.ResponseWriter, r *http.Request, operator st
 		Summary: "This connection has ended.",
 	}
 	a := p.info(r, name, v.Now)
+	if a.err != nil {
+		v.Summary = "This server does not know whether the connection has ended."
+	}
 	for _, s := range a.sessions() {
 		if s.ID == id {
 			v.Session = &s

@@ -65,8 +65,7 @@ func wishesBefore(lines []line, device push.Key, now *push.AccountStatus) *wishe
 			break
 		}
 		// In a cluster, the key of a PushEnable can lack the device's name.
-		isEnable := l.enables() || l.reason == push.ReasonReenabled
-		if l.kind == lineChange && l.key == device && isEnable {
+		if l.key == device && l.enables() {
 			return nil
 		}
 	}

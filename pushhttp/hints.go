@@ -12,7 +12,7 @@ import (
 // This file answers the common complaints whose causes lie outside the rules:
 // in the phone, in a room, or in the settings. docs/runbook.md lists them.
 
-// hint gives the likely cause of a complaint, and the remedy. The server cannot
+// hint gives a possible cause of a complaint, and the remedy. The server cannot
 // know whether the user has that complaint.
 type hint struct {
 	Complaint string   `json:"complaint"`
@@ -50,8 +50,8 @@ func (f *delivery) hasAlerted() bool {
 }
 
 func (a *accountInfo) explainSwallowed(f *delivery) sentence {
-	return phrase("The push service accepted the notification for %v, so that device has "+
-		"probably held it back. Ask the user to check that the app has permission to show "+
+	return phrase("The push service accepted the notification for %v. This server cannot see "+
+		"what happened then. Ask the user to check that the app has permission to show "+
 		"notifications, that battery saving does not restrict the app, and that the "+
 		"phone’s own “do not disturb” is off.", a.names.of(f.key))
 }
@@ -62,8 +62,9 @@ func (a *accountInfo) explainDeadConnection(f *delivery) sentence {
 	if !unconfirmed || f.notify.at().Sub(f.of.at) < lateAfter {
 		return nil
 	}
-	return phrase("%v seemed connected, but its connection was dead, or the phone had stopped "+
-		"the app. With stream management (XEP-0198), a delay of half a minute is then normal. "+
+	return phrase("%v seemed connected, but did not confirm the message. This server does not "+
+		"know whether its connection was dead, or the phone had stopped the app. "+
+		"With stream management (XEP-0198), a delay of half a minute is then normal. "+
 		"If the delay is much longer, check that the server and the app use it.",
 		a.names.of(f.key))
 }
@@ -183,8 +184,8 @@ func (v *accountPage) explainRooms(a *accountInfo) []trouble {
 		}
 		sleep := t.device(d.key()).inRooms
 		if sleep.expired.IsZero() || len(t.sessions) > 0 {
-			text := phrase("%v had no connection that this server knows of, "+
-				"so it was probably in no group chat. "+roomsNeedSession, d.Name)
+			text := phrase("%v had no connection that this server knows of. "+
+				roomsNeedSession, d.Name)
 			v.Hints = []hint{{"A group chat was silent", text}}
 			continue
 		}

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -47,11 +48,12 @@ type line struct {
 	since   int64         // publish: when its oldest stanza arrived
 	due     int64         // publish: since when it has been due, until its wait is counted
 	// end is when the reply to a publish arrived. For an event that waited for
-	// the database, end is the time at which the database failed.
+	// the database, end is the time at which it began to wait.
 	end   int64
 	count int32
 	try   int32
-	room  int32 // the memory that the line uses, in units of lineBytes
+	room  int32  // the memory that the line uses, in units of lineBytes
+	body  uint32 // publish: the result of hashText for its Body, before VetoPublish
 	kind  lineKind
 	run   uint8 // changes when another Engine begins to use the History
 
@@ -60,10 +62,12 @@ type line struct {
 	outcome push.Outcome
 	change  push.ChangeKind
 	done    bool // publish: there is a reply
+	isPush2 bool // publish: it uses Push 2.0, which a pseudonym in key does not show
 	// parts is Reply.Accepted of a publish. carried is its number of parts.
 	parts   [len(push.Reply{}.Accepted)]bool
 	carried uint8
 
+	unreadable bool      // event: it has found no device, because none could be read
 	byOperator bool      // change: an operator has switched the device off
 	requester  requester // change: who has asked for the removal
 
@@ -130,9 +134,7 @@ func (l *line) setReply(at time.Time, reply push.Reply, res push.Result, took ti
 	l.detail = cut(cmp.Or(reply.Vetoed, reply.Condition))
 	l.token = cut(reply.Type)
 	l.retryAt = toNanos(res.RetryAt)
-	if !l.accepted() {
-		l.prose = reply.Detail
-	}
+	l.prose = reply.Detail
 }
 
 // accepted reports whether the line is a publish that was accepted.
@@ -140,7 +142,10 @@ func (l *line) accepted() bool { return l != nil && l.done && l.outcome == push.
 
 // unconfirmed reports whether the line is a publish that counts as accepted
 // without a reply. A push service of Push 2.0 replies only with errors.
-func (l *line) unconfirmed() bool { return l.accepted() && l.key.IsPush2() && !l.key.IsWebPush() }
+func (l *line) unconfirmed() bool { return l.accepted() && l.isPush2 && !l.isWebPush() }
+
+// isWebPush reports whether the line is a publish to a Web Push endpoint.
+func (l *line) isWebPush() bool { return l.isPush2 && strings.HasPrefix(l.key.Service, "https://") }
 
 // resultFor returns the line of a publish as it applies to its nth newest
 // message, counted from 1. If the publish has failed, but the push service has
@@ -152,7 +157,6 @@ func (l *line) resultFor(n int) *line {
 	}
 	part := *l
 	part.setReply(l.ended(), push.Reply{}, push.Result{}, l.took)
-	part.prose = ""
 	return &part
 }
 
@@ -171,7 +175,8 @@ func (l *line) binds() bool {
 
 // enables reports whether a change means that a client has enabled push.
 func (l *line) enables() bool {
-	return !l.binds() && (l.change == push.ChangeAdded || l.change == push.ChangeUpdated)
+	isStored := l.change == push.ChangeAdded || l.change == push.ChangeUpdated
+	return isStored && !l.binds() || l.reason == push.ReasonReenabled
 }
 
 // ends reports whether a change disables or removes its device.

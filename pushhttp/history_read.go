@@ -123,8 +123,10 @@ func (h *History) keptSince(name string) (since time.Time, start bool) {
 	lines := h.all
 	evicted := h.evicted
 	if a := h.accounts[name]; a != nil && len(a.lines) > 0 {
-		lines = a.lines
-		evicted = a.evicted
+		evicted = a.evicted || h.wasFull // a full History forgets whole accounts
+		if a.evicted {
+			lines = a.lines
+		}
 	}
 	if evicted && len(lines) > 0 {
 		return lines[0].at(), false
@@ -137,7 +139,7 @@ func (h *History) keptSince(name string) (since time.Time, start bool) {
 func (h *History) wellSince(now time.Time) time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	at := max(h.sums.lastWait, h.runs.began().UnixNano())
+	at := max(h.sums.lastWait, h.repaired, h.runs.began().UnixNano())
 	for _, c := range h.sums.changes {
 		if c.trouble == "" && c.off == 0 {
 			at = max(at, c.at)
@@ -162,6 +164,17 @@ func (h *History) latestFailure(name string, device push.Key) failure {
 		}
 	}
 	return failure{}
+}
+
+// unreadableAccounts returns the accounts whose stored devices were unreadable
+// at their latest read, in no particular order. h can be nil.
+func (h *History) unreadableAccounts() []string {
+	if h == nil {
+		return nil
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Collect(maps.Keys(h.unreadable))
 }
 
 // knows reports whether the history contains an account.

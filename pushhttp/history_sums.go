@@ -319,8 +319,12 @@ type period struct {
 	errors                         map[string]uint32
 }
 
-// maxErrors limits the different errors in a period.
-const maxErrors = 6
+// maxErrors limits the different errors in a period. Further errors count as
+// otherErrors.
+const (
+	maxErrors   = 6
+	otherErrors = "others"
+)
 
 func (p *period) add(o *period) {
 	p.events += o.events
@@ -343,7 +347,7 @@ func (p *period) add(o *period) {
 			p.errors = make(map[string]uint32)
 		}
 		if p.errors[text] == 0 && len(p.errors) >= maxErrors {
-			text = "others"
+			text = otherErrors
 		}
 		p.errors[text] += times
 	}

@@ -319,7 +319,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		assert.Contains(t, s.get("find?q=m0").Header().Get("Location"), "story",
 			"the search must lead to the message")
 		assert.Contains(t,
-			s.says("account?jid="+juliet), "not knownThe database does not answer, so this server does not know whether the device gets notifications")
+			s.says("account?jid="+juliet), "not knownThis server cannot read the device")
 		assert.NotContains(t, s.says("account?jid="+juliet), "switched off")
 		assert.Contains(t, s.says("account?jid=romeo@example.com"),
 			"The database does not answer, so this server does not know the user’s devices")
@@ -329,11 +329,11 @@ func TestDatabaseUnavailable(t *testing.T) {
 		assert.Contains(t, s.says(""), "All is well since")
 		page = s.says("story?stanza=m1&jid=" + juliet)
 		assert.Contains(t, page, "min after the message")
-		assert.Contains(t, page, "The message had to wait for the database, which did not answer from 02:00:00 until 02:10:")
+		assert.Contains(t, page, "The message waited for the database from 02:00:00 until 02:10:")
 		assert.Contains(t,
 			s.says(""), "The database works again02:00 The database does not answer00:00 This server was started.")
 		s.raise(push.Offline{Account: juliet, Stanza: chat("m2", juliet)})
-		assert.NotContains(t, s.says("story?stanza=m2&jid="+juliet), "had to wait for the database")
+		assert.NotContains(t, s.says("story?stanza=m2&jid="+juliet), "waited for the database")
 	})
 }
 

@@ -18,10 +18,9 @@ import (
 // stands for all these messages.
 //
 // After a restart, a host usually reports the same messages again, because they
-// are still in the queue of a session. The verdict is then ReasonSeen. If
-// there are exactly as many such messages as the notification lacks, they
-// replace the common row. The numbers can also agree by chance, so the page
-// says that this is a guess.
+// are still in the queue of a session. The verdict is then ReasonSeen, which
+// does not say whether a message is in the notification. So these messages get
+// rows of their own, without a result.
 type earlierPart struct {
 	delivery           // without a message
 	since    time.Time // when its first message arrived
@@ -109,8 +108,9 @@ func (c *collector) wasDecidedAt(device push.Key, since time.Time) bool {
 	})
 }
 
-// placeEarlier gives the earlier parts to the messages that were reported
-// again. It returns the rows for the remaining messages.
+// placeEarlier gives the earlier parts to the messages that the previous Engine
+// has left unsent, if the History has outlived that Engine. It returns the rows
+// for the remaining parts.
 func (c *collector) placeEarlier() (rows []*message) {
 	for _, part := range c.earlier {
 		var candidates []*delivery
@@ -132,10 +132,7 @@ func (c *collector) placeEarlier() (rows []*message) {
 
 // mayInclude reports whether the message of a delivery can belong to the part.
 func (part *earlierPart) mayInclude(f *delivery) bool {
-	if f.last.reason == push.ReasonClosed {
-		return !f.notify.at().Before(part.since)
-	}
-	return f.isRepeated() && f.last.at().After(part.since)
+	return f.last.reason == push.ReasonClosed && !f.notify.at().Before(part.since)
 }
 
 // isRepeated reports whether the device had a notification for the message
@@ -145,27 +142,11 @@ func (f *delivery) isRepeated() bool { return f.last.reason == push.ReasonSeen &
 // giveTo records that the message of f belongs to the part. The delivery f gets
 // the part's result.
 func (part *earlierPart) giveTo(f *delivery) {
-	m := f.of
-	if f.notify != nil { // the History has outlived the Engine that decided
-		f.last = part.last
-		f.pending = part.pending
-		f.publish = cmp.Or(part.publish, f.publish)
-		f.publishes = append(f.publishes, part.publishes...)
-		return
-	}
-	*f = part.delivery
-	f.of = m
-	f.guessed = true
-	if !m.earlier || part.since.After(m.at) { // the closest limit of all devices
-		m.at = part.since
-		m.raised = part.since
-		m.earlier = true
-	}
+	f.last = part.last
+	f.pending = part.pending
+	f.publish = cmp.Or(part.publish, f.publish)
+	f.publishes = append(f.publishes, part.publishes...)
 }
-
-// guessNote follows the result of a delivery that is guessed.
-const guessNote = "This result is a guess. The notification is older than the history, " +
-	"and this server knows only how many messages were in it."
 
 // addTo adds the part to the row of another device that has the same messages,
 // or else as a new row.

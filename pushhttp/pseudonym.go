@@ -26,7 +26,7 @@ type pseudonyms struct {
 	secret []byte
 	mu     sync.Mutex
 	// lookedUp maps pseudonyms to JIDs, for the JIDs that an operator has
-	// looked up. The history may not contain these accounts.
+	// looked up or got a link to. The history may not contain these accounts.
 	lookedUp map[string]string
 }
 
@@ -56,11 +56,15 @@ func (n *pseudonyms) hash(prefix, name string) string {
 	return prefix + hex.EncodeToString(m.Sum(nil)[:8])
 }
 
-// remember stores the JID of a pseudonym. It stores at most a thousand JIDs.
+// remember stores the JID of a pseudonym. If there are too many JIDs, it
+// forgets the others. The limit leaves room for the list of disabled devices.
 func (n *pseudonyms) remember(jid string) {
+	if n == nil {
+		return
+	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.lookedUp == nil || len(n.lookedUp) >= 1000 {
+	if n.lookedUp == nil || len(n.lookedUp) >= 2*maxGivenUp {
 		n.lookedUp = make(map[string]string)
 	}
 	n.lookedUp[n.ofAccount(jid)] = jid
@@ -161,10 +165,26 @@ func (n *pseudonyms) hideAccount(a *accountInfo) {
 		s := &st.Sessions[i]
 		s.Bound = n.key(s.Bound)
 		s.Client = ""
-		s.Resource = ""
 	}
 	for i := range a.lines {
 		n.hideLine(&a.lines[i])
+	}
+}
+
+// hideResources completes hideAccount, once the resources have shown from which
+// device the user has replied to a message.
+func (n *pseudonyms) hideResources(a *accountInfo) {
+	if n == nil {
+		return
+	}
+	for i := range a.status.Sessions {
+		a.status.Sessions[i].Resource = ""
+	}
+	for _, s := range a.track.sessions {
+		s.Resource = ""
+	}
+	for _, d := range a.track.devices {
+		d.resource = ""
 	}
 }
 
@@ -186,9 +206,8 @@ func (n *pseudonyms) hideLine(l *line) {
 	}
 	switch e := l.event.(type) {
 	case push.SessionOpen:
-		l.event = push.SessionOpen{Session: e.Session}
+		l.event = push.SessionOpen{Session: e.Session, JID: e.JID}
 	case push.SessionRestored:
-		e.JID = ""
 		e.Client = ""
 		e.Bound = n.key(e.Bound)
 		l.event = e

@@ -153,6 +153,29 @@ func (s *scene) enable(account string, k push.Key) {
 	s.raise(push.PushEnable{Session: push.SessionID{Account: account}, Key: k})
 }
 
+// storeOffline stores a message for an account, and then lets time pass.
+func (s *scene) storeOffline(id, account string, wait time.Duration) {
+	s.raise(push.Offline{Account: account, Stanza: chat(id, account)})
+	time.Sleep(wait)
+}
+
+// follow returns the text of the page to which a path redirects.
+func (s *scene) follow(path string) string {
+	s.t.Helper()
+	target := s.get(path).Header().Get("Location")
+	require.NotEmpty(s.t, target, path)
+	return s.says(target)
+}
+
+// with returns other pages about the same Engine.
+func (s *scene) with(cfg Config) *scene {
+	cfg.Engine = s.Engine
+	cfg.Authorize = anybody
+	p, err := New(cfg)
+	require.NoError(s.t, err)
+	return &scene{s.t, s.Engine, cfg.History, p}
+}
+
 // startWith starts an Engine with a new History, and its pages.
 func startWith(t *testing.T, cfg push.Config) *scene {
 	h := NewHistory(HistoryConfig{})

@@ -136,6 +136,9 @@ func storySeeds() []int {
 	for seed := range count {
 		seeds = append(seeds, seed)
 	}
+	for seed := range count / 2 {
+		seeds = append(seeds, firstTroubledSeed+seed)
+	}
 	for _, seed := range keptSeeds {
 		if seed >= count && !testing.Short() {
 			seeds = append(seeds, seed)
@@ -175,6 +178,8 @@ type client struct {
 type randomStory struct {
 	*scene
 	*witness
+	troubles
+	small   *History // soon full
 	rand    *rand.Rand
 	clients []*client
 	ids     int
@@ -186,7 +191,8 @@ type randomStory struct {
 }
 
 func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
-	s := &randomStory{witness: new(witness), rand: rand.New(rand.NewPCG(seed, 0)),
+	s := &randomStory{scene: &scene{t: t},
+		witness: new(witness), rand: rand.New(rand.NewPCG(seed, 0)),
 		needless: map[push.Key]map[string]time.Time{}}
 	cfg := push.Config{
 		Publisher: push.PublisherFunc(s.publish),
@@ -202,12 +208,17 @@ func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
 		Observer: &push.Observer{
 			Decided: func(n uint64, at time.Time, ev push.Event, d *push.Decision,
 				_ time.Duration) {
-				s.witness.decided(n, at, ev, d)
+				if d.Account == juliet {
+					s.witness.decided(n, at, ev, d)
+				}
 			},
 			Affected: func(_ string, at time.Time, e *push.Effects) { s.witness.affected(at, e) },
 		},
 	}
-	s.scene = startWith(t, cfg)
+	if seed >= firstTroubledSeed {
+		s.addTroubles(&cfg)
+	}
+	s.start(cfg)
 	// After a fatal failure too, no publish may outlive the story. Otherwise
 	// synctest panics, and the remaining stories are not played.
 	defer func() {
@@ -225,6 +236,17 @@ func playRandomStory(t *testing.T, seed uint64, seen map[Mark]int) {
 	s.play(25)
 	s.compare(s.scene, juliet, seen)
 	s.compareNeedless()
+	rows := s.allRows(juliet)
+	s.compareTexts(rows)
+	s.comparePseudonyms(rows)
+	s.compareFullHistory(rows)
+}
+
+// start starts an Engine with two Histories: a large one, and s.small.
+func (s *randomStory) start(cfg push.Config) {
+	s.small = NewHistory(HistoryConfig{Lines: smallLines})
+	cfg.Observer = push.Observers(cfg.Observer, s.small.Observer())
+	s.scene = startWith(s.t, cfg)
 }
 
 // restart replaces the Engine, its History and the witness while the push
@@ -238,9 +260,8 @@ func (s *randomStory) restart(cfg push.Config, again bool) {
 	time.Sleep(time.Second)
 	synctest.Wait()
 	s.witness = &witness{before: s.witness}
-	s.scene = startWith(s.t, cfg)
+	s.start(cfg)
 	s.enable("romeo@example.com", phone) // the Engine reads what was stored
-	s.witness.events = nil
 	for _, c := range s.clients {
 		if again {
 			for _, st := range c.unacked {
@@ -261,15 +282,25 @@ func (s *randomStory) setReply(condition string) {
 // play takes random steps, and looks at the devices after each.
 func (s *randomStory) play(steps int) {
 	for range steps {
-		s.step(s.clients[s.rand.IntN(len(s.clients))])
-		synctest.Wait()
-		st, err := s.Inspect(s.t.Context(), juliet)
-		require.NoError(s.t, err)
-		s.look(time.Now(), st)
-		time.Sleep(time.Duration([]int{7, 7, 310, 1100, 4000,
+		c := s.clients[s.rand.IntN(len(s.clients))]
+		if s.store != nil && s.rand.IntN(10) == 0 {
+			s.trouble(c)
+		} else {
+			s.step(c)
+		}
+		s.pause(time.Duration([]int{7, 7, 310, 1100, 4000,
 			41_000}[s.rand.IntN(6)]) * time.Millisecond)
-		synctest.Wait()
 	}
+}
+
+// pause looks at the devices, and then lets time pass.
+func (s *randomStory) pause(d time.Duration) {
+	synctest.Wait()
+	st, err := s.Inspect(s.t.Context(), juliet)
+	require.NoError(s.t, err)
+	s.look(time.Now(), st)
+	time.Sleep(d)
+	synctest.Wait()
 }
 
 func (s *randomStory) publish(_ context.Context, n *push.Notification) error {
@@ -277,6 +308,7 @@ func (s *randomStory) publish(_ context.Context, n *push.Notification) error {
 	time.Sleep(203 * time.Millisecond)
 	s.witness.mu.Lock()
 	defer s.witness.mu.Unlock()
+	p.stanza = string(n.AppendStanza(nil, "example.com", "1"))
 	p.end, p.condition = time.Now(), cmp.Or(s.reply, "accepted")
 	switch s.reply {
 	case "":
@@ -321,7 +353,7 @@ func (s *randomStory) step(c *client) {
 		}
 		s.raise(push.SessionOpen{Session: c.session, JID: juliet + "/" + c.resource})
 		if n < 16 {
-			s.raise(push.PushEnable{Session: c.session, Key: c.key})
+			s.raise(s.request(c))
 		}
 	case !open:
 	case n < 13 || c.hibernated && n < 16:
@@ -345,7 +377,8 @@ func (s *randomStory) step(c *client) {
 		for _, m := range c.unacked[:s.rand.IntN(len(c.unacked)+1)] {
 			ack.IDs, c.unacked = append(ack.IDs, m.ID), c.unacked[1:]
 			for _, o := range st.Sessions {
-				if o.ID == c.session.ID && o.IsBound {
+				// A call must ring even if the app has received it.
+				if o.ID == c.session.ID && o.IsBound && m.Content != push.ContentCall {
 					s.noteNeedless(o.Bound, m.ID)
 				}
 			}
@@ -361,7 +394,7 @@ func (s *randomStory) step(c *client) {
 		s.raise(push.PushDisable{Session: c.session, Key: c.key})
 	default: // the app has got a new token
 		c.key.Node = s.id("token")
-		s.raise(push.PushEnable{Session: c.session, Key: c.key})
+		s.raise(s.request(c))
 	}
 }
 
@@ -376,6 +409,7 @@ func (s *randomStory) noteNeedless(k push.Key, id string) {
 // message routes a message to the account, or one that c sends.
 func (s *randomStory) message(kind int, c *client) {
 	id := s.id("m")
+	s.noteArrival(id)
 	st := push.Stanza{ID: id, From: []string{"romeo@example.net", "nurse@example.net"}[kind%2],
 		To:   juliet,
 		Body: id, Kind: push.KindMessage, Class: push.ClassImportant}
@@ -390,6 +424,10 @@ func (s *randomStory) message(kind int, c *client) {
 	case kind == 2 && s.rand.IntN(2) == 0:
 		st.Class, st.Content, st.Body = push.ClassUrgent, push.ContentCall, ""
 	default:
+		if s.store != nil && kind == 7 {
+			st.Content = push.ContentEncrypted
+			st.Body = "This message is encrypted."
+		}
 		s.sent = append(s.sent, st)
 	}
 	s.raise(push.ArchiveAdded{Account: juliet, Stanza: st})
@@ -408,9 +446,6 @@ func (s *randomStory) message(kind int, c *client) {
 func (s *randomStory) compareNeedless() {
 	for _, m := range s.pages.info(plainRequest(), juliet, time.Now()).messages {
 		for _, f := range m.deliveries {
-			if f.guessed {
-				continue
-			}
 			for _, at := range []time.Time{s.needless[f.key][m.id], s.needless[push.Key{}][m.id]} {
 				if !at.IsZero() && f.publish != nil && f.notify.at().Before(at) {
 					assert.False(s.t, f.publish.at().After(at),

@@ -150,6 +150,9 @@ func (a *accountInfo) eventEntry(l *line, results map[notification]*delivery) en
 		e.Token = l.reason.String()
 		e.Reason = l.reason.Sentence()
 	}
+	if l.unreadable {
+		e.Reason = push.ReasonStore.Sentence()
+	}
 	if l.refusesEnable() {
 		e.Notes = []note{{Mood: "bad", Device: l.key.Service, Text: "is not allowed"}}
 	}

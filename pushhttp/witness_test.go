@@ -30,6 +30,7 @@ type witness struct {
 	events    []seenEvent
 	publishes []*seenPublish
 	states    []seenState
+	arrivals  map[string]arrival // by ID; only random stories have them
 	// shownOff says when the Engine first reported that a device is disabled,
 	// in a verdict or at a login.
 	shownOff map[push.Key]time.Time
@@ -49,6 +50,7 @@ type seenEvent struct {
 type seenPublish struct {
 	partly bool // whether some parts were accepted although the publish failed
 	push.Notification
+	stanza  string // only random stories have it
 	at, end time.Time
 	// condition is "" while there is no reply, and "accepted" after success.
 	condition string
@@ -199,6 +201,7 @@ type shownAnswer struct {
 	Text string
 	At   time.Time
 	Late time.Duration `json:"late_ns"`
+	Said string        `json:"notification_text"`
 }
 
 func (a shownAnswer) key() push.Key  { return push.Key{Service: a.Service, Node: a.Node} }
@@ -224,31 +227,16 @@ func (w *witness) compare(s *scene, account string, seen map[Mark]int) {
 	if !s.knows(account) {
 		return
 	}
-	var rows []shownRow
-	for path := pageURL("account", "jid", account, "only", "silent"); path != ""; {
-		var page struct {
-			Messages []shownRow
-			Older    string
-		}
-		s.data(path, &page)
-		compareColumns(s, s.get(path).Body.String(), page.Messages)
-		rows, path = append(rows, page.Messages...), page.Older
-	}
+	rows := s.allRows(account)
 	for _, e := range w.events {
 		for _, id := range e.ids {
 			assert.True(s.t, slices.ContainsFunc(rows, func(r shownRow) bool { return r.ID == id }),
 				"no row for %s", id)
 		}
 	}
-	status, err := s.pages.cfg.Engine.Inspect(s.t.Context(), account)
-	require.NoError(s.t, err)
-	waiting := map[push.Key]int{}
 	for _, row := range rows {
 		for _, a := range row.Devices {
 			seen[a.Mark]++
-			if a.Mark == MarkWaiting && row.Kind != "wake-up" {
-				waiting[a.key()] += max(row.Count, 1)
-			}
 		}
 		w.compareRecipient(s, account, row)
 		if row.Earlier {
@@ -256,6 +244,25 @@ func (w *witness) compare(s *scene, account string, seen map[Mark]int) {
 			w.compareEarlier(s, row)
 		} else if row.ID != "" {
 			w.compareMessage(s, row)
+		}
+	}
+	w.compareWaiting(s, account, rows)
+	w.compareCounts(s, rows)
+	w.compareMinutes(s, account, rows)
+	w.compareStrips(s, account)
+}
+
+// compareWaiting checks that the rows call no more messages waiting than the
+// Engine has.
+func (w *witness) compareWaiting(s *scene, account string, rows []shownRow) {
+	status, err := s.pages.cfg.Engine.Inspect(s.t.Context(), account)
+	require.NoError(s.t, err)
+	waiting := map[push.Key]int{}
+	for _, row := range rows {
+		for _, a := range row.Devices {
+			if a.Mark == MarkWaiting && row.Kind != "wake-up" {
+				waiting[a.key()] += max(row.Count, 1)
+			}
 		}
 	}
 	for _, r := range status.Registrations {
@@ -267,9 +274,21 @@ func (w *witness) compare(s *scene, account string, seen map[Mark]int) {
 		}
 		assert.LessOrEqual(s.t, waiting[r.Key], pending, "messages that wait for %s", r.Node)
 	}
-	w.compareCounts(s, rows)
-	w.compareMinutes(s, account, rows)
-	w.compareStrips(s, account)
+}
+
+// allRows returns the messages on the pages of an account.
+func (s *scene) allRows(account string) []shownRow {
+	var rows []shownRow
+	for path := pageURL("account", "jid", account, "only", "silent"); path != ""; {
+		var page struct {
+			Messages []shownRow
+			Older    string
+		}
+		s.data(path, &page)
+		compareColumns(s, s.get(path).Body.String(), page.Messages)
+		rows, path = append(rows, page.Messages...), page.Older
+	}
+	return rows
 }
 
 // earlierRows counts the rows from before a restart, as if they had a Mark.
@@ -301,6 +320,7 @@ func (w *witness) compareEarlier(s *scene, row shownRow) {
 		return !e.at.Before(row.At) && e.at.Sub(row.At) < sinceRounding
 	}), "nothing arrived at the time of %s", row.Story)
 	assert.Equal(s.t, http.StatusOK, s.get(row.Story).Code)
+	assert.Empty(s.t, row.ID, "nothing says which messages were pending")
 	for _, a := range row.Devices {
 		if !a.accepted() {
 			continue
@@ -308,28 +328,7 @@ func (w *witness) compareEarlier(s *scene, row shownRow) {
 		assert.True(s.t, slices.ContainsFunc(w.publishes, func(p *seenPublish) bool {
 			return p.Key == a.key() && isAccepted(p) && p.end.Equal(a.At)
 		}), "no publish of %s was accepted at that time", row.Story)
-		if row.ID == "" || w.wanted(a.key(), row.ID) > 0 {
-			continue
-		}
-		certain, _ := w.before.tries(a.key(), row.ID)
-		accepted := len(slices.DeleteFunc(certain, func(p *seenPublish) bool {
-			return !isAccepted(p)
-		}))
-		if accepted >= w.before.wanted(a.key(), row.ID) {
-			assert.Contains(s.t, a.Text, "a guess",
-				"%s was not pending for %s at the restart", row.ID, a.Node)
-		}
 	}
-}
-
-// wanted returns how many events were to notify a device of a message.
-func (w *witness) wanted(k push.Key, id string) (n int) {
-	for _, e := range w.events {
-		if slices.Contains(e.wanted[k], id) {
-			n++
-		}
-	}
-	return n
 }
 
 var (
@@ -408,8 +407,11 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 				return isAccepted(p) && p.end.Equal(a.At) &&
 					(p.Class == push.ClassPlain) == (a.Mark == MarkWoken)
 			}), "no such publish was accepted at that time")
-			check(a.Late > 0 == (a.At.Sub(row.At) >= lateAfter), "wrong delay")
+			took := a.At.Sub(cmp.Or(w.arrivals[row.ID].at, row.At))
+			check(a.Late > 0 == (took >= lateAfter) && (a.Late == 0 || a.Late == took),
+				"wrong delay, it was "+took.String())
 		case MarkShown:
+			check(a.Service != "" || !w.arrivals[row.ID].hadNoSession, "the user had no session")
 			check(a.Service == "" || w.connected(k, row.At, a.At), "the device was not connected")
 		case MarkFetched:
 			check(w.connected(k, row.At, a.At) || happened(func(e seenEvent) bool {

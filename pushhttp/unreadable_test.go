@@ -1,0 +1,76 @@
+package pushhttp
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/test/double"
+)
+
+// withoutKey returns a Store that answers as store/sql does without its
+// encryption key, until isRepaired is set.
+func withoutKey(isRepaired *atomic.Bool) push.Store {
+	store := double.NewStore(nil)
+	store.OnList = func(ctx context.Context, account string) ([]push.Registration, error) {
+		if isRepaired.Load() {
+			return []push.Registration{{Account: account, Key: phone}}, nil
+		}
+		hostcall.ReportUnreadable(ctx, hostcall.ErrUnreadable)
+		return nil, nil
+	}
+	return store
+}
+
+func TestUnreadableDevices(t *testing.T) {
+	const head = "Stored devices cannot be read"
+	for name, readFirst := range map[string]func(s *scene){
+		"message": func(*scene) {},
+		"look-up": func(s *scene) { assert.Contains(s.t, s.follow("find?q=juliet"), head) },
+		"login": func(s *scene) {
+			s.raise(push.SessionOpen{Session: push.SessionID{Account: juliet, ID: "s1"}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var isRepaired atomic.Bool
+				s := startWith(t, push.Config{Store: withoutKey(&isRepaired)})
+				readFirst(s)
+				s.storeOffline("m1", juliet, 49*time.Hour)
+				for _, path := range []string{"", "account?jid=" + juliet} {
+					var v struct{ Summary string }
+					s.data(path, &v)
+					assert.Regexp(t, "^"+head+".*encryption key", v.Summary)
+					assert.NotRegexp(t, "No device|no device|not answer|is well", v.Summary)
+				}
+				assert.Contains(t, s.says("accounts?only=trouble"), "could not be read")
+
+				isRepaired.Store(true)
+				assert.NoError(t, s.Refresh(t.Context(), juliet))
+				assert.Contains(t, s.says(""), "All is well since 01:00")
+				page := s.says("account?jid=" + juliet)
+				assert.NotContains(t, page, head)
+				assert.Contains(t, page, "could not read the user’s stored devices")
+			})
+		})
+	}
+}
+
+func TestUnreadableAccountsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := NewHistory(HistoryConfig{Lines: 16})
+		s := startWith(t, push.Config{Store: withoutKey(new(atomic.Bool)), Observer: h.Observer()})
+		for i := range 40 {
+			s.storeOffline("m1", fmt.Sprint("user", i, "@example.com"), 0)
+		}
+		assert.Len(t, h.unreadableAccounts(), 16)
+		assert.Contains(t, h.unreadableAccounts(), "user39@example.com")
+	})
+}
