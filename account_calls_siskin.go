@@ -1,6 +1,10 @@
 package push
 
-import "github.com/xmpp-push/push/internal/addr"
+import (
+	"slices"
+
+	"github.com/xmpp-push/push/internal/addr"
+)
 
 // This file contains the habits of Siskin and Snikket for iOS in calls. The
 // server cannot tell the two apps apart, so each exception applies to both.
@@ -10,7 +14,7 @@ import "github.com/xmpp-push/push/internal/addr"
 //	2 declines a call that is pushed twice     repeats none that probably rang
 //	3 ignores an end in a carbon copy          pushes her <reject/>
 //	4 needs the caller in an end (Siskin)      pushes her second stanza too
-//	5 sends <reject/> for a pushed end         does not push a copied answer
+//	5 sends <reject/> for a pushed end         pushes no answer after a login
 //	6 also hangs up its own call (Siskin)      omits 4 if it may have answered
 //	7 reads one stanza in a notification       sends an end without alerts
 //	8 gives up its own call with <reject/>     reads that as <retract/>
@@ -81,7 +85,7 @@ func (a *Account) missesCopiedReject(r *registration, st *Stanza) bool {
 //     on if she answers there.
 //   - A connected app would reject the call (habit 5). So Siskin rings on if
 //     its connection is dead, and the server has not noticed.
-//   - A Siskin that logs in while the push is on its way does reject the call.
+//   - An app that logs in while the push is on its way does reject the call.
 func (a *Account) needsSecondEnd(r *registration, st *Stanza) bool {
 	isToHerself := addr.Bare(st.From) == a.jid() && !st.isForOtherThan(a.jid())
 	if !r.ringsOnlyByPush() || !isToHerself {
@@ -93,6 +97,30 @@ func (a *Account) needsSecondEnd(r *registration, st *Stanza) bool {
 	sender := a.sendingSession(st)
 	isOtherDevice := sender != nil && sender.bound != nil && !sender.mayBelongTo(r)
 	return isOtherDevice && !a.isConnected(r)
+}
+
+// dropAnswers drops the pending ends that say that she has answered. It is
+// called when r's device connects, and so could reject her call (habit 5).
+//
+// Limit: The app then rings on, unless its session brings her <accept/>.
+func (r *registration) dropAnswers(e *Effects) {
+	if !r.ringsOnlyByPush() {
+		return
+	}
+	var answers []uint64
+	for b := range r.pace.batches {
+		for i := range b.carried {
+			c := b.carried[i].Stanza.call()
+			if c != nil && (c.Action == CallAccept || c.Action == CallProceed) {
+				answers = append(answers, b.carried[i].hash)
+			}
+		}
+	}
+	if len(answers) == 0 {
+		return
+	}
+	isAnswer := func(ps pendingStanza) bool { return slices.Contains(answers, ps.idHash()) }
+	r.drop(r.pace.withdraw(isAnswer, ReasonCallEnded), ReasonCallEnded, e)
 }
 
 // alertHidesEnd reports whether the end of a call must be sent without the
