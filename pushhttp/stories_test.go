@@ -114,6 +114,9 @@ func TestScenarios(t *testing.T) {
 // keptSeeds are the seeds that have found a fault.
 var keptSeeds = []int{
 	60, 303, 332,
+	295,  // a full History lacks the login of the device that reads a message
+	410,  // a drop lists only events that a full History has removed
+	468,  // a call that was acknowledged before a restart expires after it
 	1069, // a disabled device is removed after a restart, and registers again
 	1070, // a message is reported again during a publish that fails
 	1270, // one message of an event expires while a newer one waits

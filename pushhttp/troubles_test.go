@@ -160,7 +160,7 @@ func (s *randomStory) compareFullHistory(rows []shownRow) {
 		}
 		if reach.Whole || row.At.After(reach.Since) {
 			got := withoutOldTokens(kept[row.ID], row)
-			assert.Equal(s.t, row.results(nil), got.results(nil), row.ID)
+			assert.Equal(s.t, withoutReader(row, got).results(nil), got.results(nil), row.ID)
 			continue
 		}
 		var page struct {
@@ -183,6 +183,23 @@ func withoutOldTokens(r, whole shownRow) shownRow {
 		return a.Mark == MarkShown && a.Node != "" && !slices.ContainsFunc(whole.Devices, isSame)
 	})
 	return r
+}
+
+// withoutReader returns the true row, but does not say that a device has read
+// the message itself where the row partial names no device.
+func withoutReader(row, partial shownRow) shownRow {
+	row.Devices = slices.Clone(row.Devices)
+	for i, a := range row.Devices {
+		rest, isReader := strings.CutPrefix(a.Text, fill(readHereWord.text, a.Name, "").String())
+		isVague := func(o shownAnswer) bool {
+			return o.key() == a.key() && o.Label == "already read"
+		}
+		if isReader && slices.ContainsFunc(partial.Devices, isVague) {
+			row.Devices[i].Mark = MarkRead
+			row.Devices[i].Text = fill(wordOf(push.ReasonRead).text, a.Name, "").String() + rest
+		}
+	}
+	return row
 }
 
 // results returns what a row says of each device, without the device's name.

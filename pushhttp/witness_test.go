@@ -152,6 +152,15 @@ func (w *witness) connected(k push.Key, from, till time.Time) bool {
 	return false
 }
 
+// acknowledged reports whether a message was acknowledged while a device was
+// connected. w can be nil.
+func (w *witness) acknowledged(k push.Key, id string) bool {
+	return w != nil && slices.ContainsFunc(w.events, func(e seenEvent) bool {
+		ack, _ := e.Event.(push.Acknowledged)
+		return slices.Contains(ack.IDs, id) && w.connected(k, e.at, e.at)
+	})
+}
+
 // tries returns the publishes that certainly contained a message, and those
 // that possibly did. A publish only lists events, which can have several
 // messages, and it omits old events.
@@ -197,11 +206,12 @@ func (w *witness) isRestored(p *seenPublish) bool {
 // shownAnswer and shownRow are the JSON of the pages.
 type shownAnswer struct {
 	Device
-	Mark Mark
-	Text string
-	At   time.Time
-	Late time.Duration `json:"late_ns"`
-	Said string        `json:"notification_text"`
+	Mark  Mark
+	Label string
+	Text  string
+	At    time.Time
+	Late  time.Duration `json:"late_ns"`
+	Said  string        `json:"notification_text"`
 }
 
 func (a shownAnswer) key() push.Key  { return push.Key{Service: a.Service, Node: a.Node} }
@@ -414,7 +424,8 @@ func (w *witness) compareMessage(s *scene, row shownRow) {
 			check(a.Service != "" || !w.arrivals[row.ID].hadNoSession, "the user had no session")
 			check(a.Service == "" || w.connected(k, row.At, a.At), "the device was not connected")
 		case MarkFetched:
-			check(w.connected(k, row.At, a.At) || happened(func(e seenEvent) bool {
+			cameBack := w.connected(k, row.At, a.At) || w.before.acknowledged(k, row.ID)
+			check(cameBack || happened(func(e seenEvent) bool {
 				// A session can enable a new token before the witness looks.
 				loggedIn := e.Name() == "session-open" && slices.Contains(e.bound, k) &&
 					e.at.Equal(a.At)
