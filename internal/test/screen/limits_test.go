@@ -101,8 +101,8 @@ var limits = map[string]limit{
 	},
 	"badge: too high, after a restart": {
 		story: "siskin asleep: romeo restart peeks nurse",
-		file:  "engine_keep.go",
-		words: "After a restart, the unread count can include messages",
+		file:  "session.go",
+		words: "its login does not reset an unread count from before a restart",
 	},
 	"text: before its correction, and the phone has connected": {
 		story: "siskin dead: romeo romeo-corrects login",
