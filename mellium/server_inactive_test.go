@@ -52,6 +52,23 @@ func TestIntegrationOfInactiveApp(t *testing.T) {
 	}
 }
 
+// Outside a bubble, each needless wait brings a server's test nearer to the time
+// limit of go test.
+func TestIntegrationWaitsOnlyForHeldMention(t *testing.T) {
+	testenv.Long(t)
+	duration := func(habit string) (took time.Duration) {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			assert.Empty(t, build{sm: true, archive: true, csi: true, habit: habit}.reported(t))
+			took = time.Since(began)
+		})
+		return took
+	}
+	usual := duration("ignores the state")
+	assert.Less(t, duration("drops messages without a text")-usual, 10*time.Second)
+	assert.Less(t, duration("sends a room's messages in batches")-usual, 40*time.Second)
+}
+
 func TestIntegrationOfFormerResource(t *testing.T) {
 	testenv.Long(t)
 	for b, hint := range map[build]string{

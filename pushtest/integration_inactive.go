@@ -19,37 +19,45 @@ func checkInactive(c *check) {
 		c.skip("the server does not offer XEP-0352")
 		return
 	}
-	if c.whyNoRemoteRooms() == "" && c.holdsMention() {
-		c.hint("an inactive app neither gets a room's encrypted message nor rings; " +
-			"hold back no mention and no encrypted message, even if it has no text")
-	}
 	// A server may send an inactive app its <r/> later. So it gets more time
 	// for a second message.
 	if c.ringsForDelivered(0) && c.ringsForDelivered(ackTime) {
 		c.hint("an inactive app rings for a message that it has; send it <r/> too, " +
 			"and count a stanza or pass it to ToClient only when you send it")
 	}
+	if c.whyNoRemoteRooms() != "" {
+		return
+	}
+	// The room comes last, because a dropped mention rings at a lost connection.
+	room := &remoteRoom{story: c.story, phone: c.occupant(c.phone, "phone")}
+	room.presence(room.phone, "juliet", "")
+	// A server may send a room's messages in batches. So one that holds the
+	// first message back gets more time for a second.
+	if c.holdsMention(room, quietTime) && c.holdsMention(room, ackTime) {
+		c.hint("an inactive app neither gets a room's encrypted message nor rings; " +
+			"hold back no mention and no encrypted message, even if it has no text")
+	}
 }
 
 // holdsMention lets a room send the inactive phone an encrypted message, which
-// counts as a mention. It reports whether the phone stays silent, and gets the
-// message only when it is active again.
-func (c *check) holdsMention() bool {
+// counts as a mention. It reports whether the phone stays silent until the
+// limit, and gets the message only when it is active again.
+func (c *check) holdsMention(room *remoteRoom, limit time.Duration) bool {
 	// Prosody recognises encryption only by this element of XEP-0380
 	// (is_important in mod_csi_simple.lua). Of all messages, ejabberd holds only
 	// chat states and PEP events back (mod_client_state.erl).
 	const mark = `<encryption xmlns="urn:xmpp:eme:0" namespace="eu.siacs.conversations.axolotl"/>`
-	arrives := func() bool { return c.phone.receives("encrypted", quietTime) }
-	room := &remoteRoom{story: c.story, phone: c.occupant(c.phone, "phone")}
-	room.presence(room.phone, "juliet", "")
-
 	c.phone.deactivate()
 	room.send("romeo", encrypted+mark+storeHint, room.phone)
-	// A server may send a room's messages in batches, so the message can still
-	// arrive during the wait for an alert.
-	isNoticed := arrives() || c.rings(ackTime) || arrives()
+	isNoticed := false
+	for range limit / quietTime {
+		isNoticed = c.phone.receives("encrypted", quietTime) || c.rings(settleTime)
+		if isNoticed {
+			break
+		}
+	}
 	c.phone.activate()
-	return !isNoticed && arrives()
+	return !isNoticed && c.phone.receives("encrypted", quietTime)
 }
 
 // ringsForDelivered sends the inactive phone a chat state and a text. It
