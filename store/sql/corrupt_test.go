@@ -136,6 +136,21 @@ func TestUnreadableRowBesideWorkingPhone(t *testing.T) {
 	})
 }
 
+// A disabled device would not be notified with the right key either.
+func TestUnreadableRowOfDisabledDevice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLockedOut(t, keyring("k2", "k2"))
+		key := registration(account(0), "token", 0).Key
+		gone := push.Update{Disabled: time.Now(), Cause: "gone"}
+		require.NoError(t, l.store.Update(ctx, account(0), key, gone))
+		for range 3 {
+			l.handle(offlineMessage(0))
+		}
+		assert.Equal(t, []error{nil}, l.reads)
+		assert.NotContains(t, l.log.String(), "store failed")
+	})
+}
+
 // TestCorruptHookFails uses an Options.Corrupt that fails. The account's other
 // registrations must still be read.
 func TestCorruptHookFails(t *testing.T) {
