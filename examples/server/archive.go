@@ -219,7 +219,8 @@ func (sess *session) queryArchive(iq *element.Element) *element.Element {
 
 // hasCaughtUp reports whether the client uses the archive, and needs no further
 // copy of m. A message that has arrived after its query is still news to it,
-// unless it has got a carbon copy.
+// unless it has got a carbon copy. A further page of the archive can repeat
+// that message with the same ID, but the client may never ask for one.
 func (sess *session) hasCaughtUp(m *message) bool {
 	if !sess.uses.archive || !m.inArchive() {
 		return false

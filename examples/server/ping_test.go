@@ -1,11 +1,13 @@
 package main
 
 import (
+	"context"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 )
@@ -57,6 +59,32 @@ func TestListeningScriptStays(t *testing.T) {
 		romeo.Chat("juliet@localhost", "second")
 		w.published(time.Hour, "n1 alert")
 		assert.NoError(w.t, script.Body(w.soon(), "second"))
+		assert.False(w.t, script.IsGone())
+	})
+}
+
+// cutOffEngine cannot be inspected until a time, like a cluster in an outage.
+type cutOffEngine struct {
+	pushEngine
+	until time.Time
+}
+
+func (e cutOffEngine) Inspect(ctx context.Context, account string) (push.AccountStatus, error) {
+	if time.Now().Before(e.until) {
+		return push.AccountStatus{}, context.DeadlineExceeded
+	}
+	return e.pushEngine.Inspect(ctx, account)
+}
+
+// The script stays, and the hanging phone rings after the outage at the latest.
+func TestPingExpiresDuringOutage(t *testing.T) {
+	bubble(t, func(w *world) {
+		w.srv.push.engine = cutOffEngine{w.srv.push.engine, time.Now().Add(5 * time.Minute)}
+		phone := w.connectUnmanaged("phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		script := w.connectUnmanaged("script")
+		w.connect("romeo", "balcony").Chat("juliet@localhost", "hello")
+		w.published(6*time.Minute, "n1 alert")
 		assert.False(w.t, script.IsGone())
 	})
 }
