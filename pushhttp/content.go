@@ -3,6 +3,7 @@ package pushhttp
 import (
 	"hash/maphash"
 	"slices"
+	"strings"
 
 	"github.com/xmpp-push/push"
 	parts "github.com/xmpp-push/push/internal/message"
@@ -71,6 +72,19 @@ func saidEncrypted(n *push.Notification) string {
 		return noText
 	}
 	return onlyStandIn
+}
+
+// saidInReplay adapts a result of saidIn to a recording, which lacks the
+// changes of VetoPublish. Hosts often remove a text there, but seldom add one.
+func saidInReplay(said string) string {
+	switch {
+	case said == "", said == textUnknown:
+		return said
+	case strings.HasPrefix(said, ownText), strings.HasPrefix(said, oneText):
+		return textUnknown
+	}
+	return said + " This follows from the settings. " +
+		"The recording does not show whether the server’s own program has changed the text."
 }
 
 const (
