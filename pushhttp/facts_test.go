@@ -88,6 +88,15 @@ func TestReplayNamesNoStandIn(t *testing.T) {
 		page := s.says("story?stanza=m1&jid=" + juliet)
 		assert.Contains(t, page, "because of the setting NoStandIn")
 		assert.Contains(t, page, "The recording does not show whether")
+
+		// A recording without decisions has only its own clock.
+		cfg := s.pages.cfg
+		cfg.Differences = nil
+		var err error
+		s.pages, err = New(cfg)
+		assert.NoError(t, err)
+		page = s.says("story?stanza=m1&jid=" + juliet)
+		assert.Contains(t, page, "The recording does not show whether")
 	})
 }
 
