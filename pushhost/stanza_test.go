@@ -140,7 +140,7 @@ func TestUnreadableMessageNotifiesOnce(t *testing.T) {
 		w.Message(juliet, "2", m) // an equal message
 		w.want("phone")
 		require.Equal(w, "element", w.Misuses()[0].Kind)
-		require.Contains(w, w.Misuses()[0].Last, `the element "message" cannot be read`)
+		require.Contains(w, w.Misuses()[0].Last, `the element "<message/>" cannot be read`)
 		_ = w.Close(w.Context())
 		w.start()
 	})
