@@ -80,7 +80,10 @@ func TestLogout(t *testing.T) {
 			c.end(phone.Client)
 			ts.decided("session-close", juliet)
 			ts.stop()
-			require.Len(t, service.Seen(), c.publishes)
+			for range c.publishes {
+				service.next() // the service records a publish only after its reply
+			}
+			service.none()
 		})
 	}
 }
