@@ -44,6 +44,11 @@ var limits = map[string]limit{
 		file:  "account_calls_siskin.go",
 		words: "A session without push could be Siskin's own",
 	},
+	"rings on: the app has connected before her answer was pushed": {
+		story: "siskin out: call busy laptop-proceeds login",
+		file:  "account_calls_siskin.go",
+		words: "The app then rings on, unless its session brings her <accept/>",
+	},
 	"rings on: another call hides the end": {
 		story: "siskin asleep slow: call nurse-call hangup",
 		file:  "account_calls_siskin.go",

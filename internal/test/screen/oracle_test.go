@@ -207,6 +207,8 @@ func (s *screen) ringsOnKind(call *news) string {
 		return "rings on: an alert hides the end that is tried again"
 	case !s.view(call.sent).rang && s.hasFailedSince(call.sent):
 		return "rings on: the call's publish has failed, and the session had the call"
+	case s.app.ringsOnlyByPush && call.answer == "proceed" && s.connectedAt.After(call.ended.at):
+		return "rings on: the app has connected before her answer was pushed"
 	}
 	return "rings on"
 }
