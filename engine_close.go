@@ -208,11 +208,7 @@ func (e *UnsentError) Error() string {
 	if len(e.Undecided) > 0 {
 		text += fmt.Sprintf(" and %d events undecided", len(e.Undecided))
 	}
-	if e.noTime {
-		return text + "; the context of Close had already ended, so nothing was sent or " +
-			"stored, and phones may ring twice; give Close a new context"
-	}
-	if e.unkept > 0 {
+	if e.unkept > 0 && !e.noTime { // without time, the Keeper was not called
 		text += fmt.Sprintf("; the Keeper has failed for %d accounts, "+
 			"whose phones may ring twice or miss an older notification", e.unkept)
 	}
@@ -227,6 +223,10 @@ func (e *UnsentError) Error() string {
 	if e.unanswered > 0 {
 		text += fmt.Sprintf("; %d publishes had no reply yet, "+
 			"so their phones may ring twice", e.unanswered)
+	}
+	if e.noTime {
+		text += "; the context of Close had already ended, so nothing was sent or " +
+			"stored, and phones may ring twice; give Close a new context"
 	}
 	return text
 }
