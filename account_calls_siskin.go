@@ -51,8 +51,8 @@ func (r *registration) ignoresInSession(st *Stanza, c Class) bool {
 	return call == nil || !call.Invite
 }
 
-// isIgnoredCall reports whether ps is a call, ringing or missed, of which r's
-// device learns only by a push (habit 1).
+// isIgnoredCall reports whether ps is a call that r's device ignores in its
+// session (habit 1). That includes a missed call.
 func (a *Account) isIgnoredCall(r *registration, ps pendingStanza) bool {
 	return r.ringsOnlyByPush() && a.chats != nil && a.chats.findCall(ps.idHash()) != nil
 }
