@@ -6,7 +6,7 @@ require (
 	github.com/chromedp/cdproto v0.162.1
 	github.com/chromedp/chromedp v0.24.8
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270101200847-559a004f01c4
+	github.com/xmpp-push/push v0.0.0-20270101201624-2bd79aefd71f
 	golang.org/x/net v0.65.0
 )
 
