@@ -256,7 +256,9 @@ func (f *filter) warnOfRange(stderr io.Writer) {
 		return
 	}
 	since := time.UnixMilli(f.since.ms).In(f.zone)
-	missesBeginning := time.UnixMilli(f.first).Sub(since.AddDate(0, 0, -1)) < time.Hour
+	first := time.UnixMilli(f.first).In(f.zone)
+	dayBefore := since.AddDate(0, 0, -1)
+	missesBeginning := dayBefore.Day() == first.Day() && first.Sub(dayBefore) < time.Hour
 	isTerminal := f.progress != nil
 	if isTerminal || missesBeginning && !f.trouble {
 		warnf(stderr, "-since means %s, which is after the last event", since.Format(time.RFC3339))

@@ -21,15 +21,7 @@ import (
 func TestTryPolicy(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
-		require.NoError(t, err)
-		e, err := push.New(push.Config{
-			Host: "example.com", Observer: rec.Observer(),
-			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
-				return nil
-			}),
-		})
-		require.NoError(t, err)
+		e, rec := recordedEngine(t, dir)
 		id := push.SessionID{Account: "juliet@example.com", ID: "c2s-1"}
 		raise := func(ev push.Event) {
 			_, err := e.Handle(t.Context(), ev)
@@ -102,11 +94,8 @@ func TestPolicyChangesDevices(t *testing.T) {
 	assert.Contains(t, out, "push.example.net/n1 now notified: ")
 }
 
-// recordMessage returns a recording in which Juliet enables push and gets one
-// message of the given type.
-func recordMessage(t *testing.T, typ push.MessageType) string {
-	const juliet = "juliet@example.com"
-	dir := t.TempDir()
+// recordedEngine returns an Engine whose events are recorded in dir.
+func recordedEngine(t *testing.T, dir string) (*push.Engine, *trace.Recorder) {
 	rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
 	require.NoError(t, err)
 	e, err := push.New(push.Config{
@@ -116,6 +105,15 @@ func recordMessage(t *testing.T, typ push.MessageType) string {
 		}),
 	})
 	require.NoError(t, err)
+	return e, rec
+}
+
+// recordMessage returns a recording in which Juliet enables push and gets one
+// message of the given type.
+func recordMessage(t *testing.T, typ push.MessageType) string {
+	const juliet = "juliet@example.com"
+	dir := t.TempDir()
+	e, rec := recordedEngine(t, dir)
 	for _, ev := range []push.Event{
 		push.PushEnable{
 			Session: push.SessionID{Account: juliet},
