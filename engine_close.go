@@ -25,8 +25,9 @@ import (
 // again after the restart, because the Keeper has failed, a publish was still
 // waiting for its reply, or the accounts exceed the limit in [Config.Keep].
 //
-// Close sends and stores nothing if ctx has already ended. So do not pass the
-// context that a signal has cancelled.
+// Close sends and stores nothing if ctx has already ended, and a second call
+// cannot make up for that. So do not pass the context that a signal has
+// cancelled.
 //
 // If a push service has replied to a notification with an error, Close does not
 // shorten the waits between the tries. Without a Keeper, Close makes one
@@ -183,7 +184,7 @@ type UnsentError struct {
 	// in order. They can be passed to another Engine.
 	Undecided []Event
 
-	// unkept is the number of further accounts for which the Keeper has failed.
+	// unkept is the number of further accounts that were not stored.
 	unkept int
 	// leftOut is Engine.historiesLeftOut.
 	leftOut leftOutHistories
@@ -208,9 +209,13 @@ func (e *UnsentError) Error() string {
 	if len(e.Undecided) > 0 {
 		text += fmt.Sprintf(" and %d events undecided", len(e.Undecided))
 	}
-	if e.unkept > 0 && !e.noTime { // without time, the Keeper was not called
-		text += fmt.Sprintf("; the Keeper has failed for %d accounts, "+
-			"whose phones may ring twice or miss an older notification", e.unkept)
+	if e.unkept > 0 {
+		cause := "the Keeper has failed for"
+		if e.noTime { // Close has not called the Keeper
+			cause = "there was no time to store"
+		}
+		text += fmt.Sprintf("; %s %d accounts, "+
+			"whose phones may ring twice or miss an older notification", cause, e.unkept)
 	}
 	if e.leftOut.overLimit > 0 {
 		text += fmt.Sprintf("; there was no room to store %d or more accounts, "+
@@ -225,8 +230,8 @@ func (e *UnsentError) Error() string {
 			"so their phones may ring twice", e.unanswered)
 	}
 	if e.noTime {
-		text += "; the context of Close had already ended, so nothing was sent or " +
-			"stored, and phones may ring twice; give Close a new context"
+		text += "; the context of Close had already ended, " +
+			"so give it a new context at the next stop"
 	}
 	return text
 }

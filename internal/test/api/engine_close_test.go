@@ -565,8 +565,9 @@ func TestCloseDuringHandle(t *testing.T) {
 func TestCloseStoresHistory(t *testing.T) {
 	const failed = "push: closed with 0 notifications unsent; the Keeper has failed for 1 " +
 		"accounts, whose phones may ring twice or miss an older notification"
-	const ended = "push: closed with 0 notifications unsent; the context of Close had already " +
-		"ended, so nothing was sent or stored, and phones may ring twice; give Close a new context"
+	const ended = "push: closed with 0 notifications unsent; there was no time to store 1 " +
+		"accounts, whose phones may ring twice or miss an older notification; the context " +
+		"of Close had already ended, so give it a new context at the next stop"
 	for name, c := range map[string]struct {
 		trouble     double.Hook
 		limit, took time.Duration
