@@ -814,3 +814,40 @@ func TestRequestsBehindHangingCallAreLimited(t *testing.T) {
 		})
 	}
 }
+
+// The Store works for the nurse, and so does not count as failing. Juliet's
+// removals must not pile up for ever because of that.
+func TestRemovalsOfFailingAccountAreLimited(t *testing.T) {
+	for name, trouble := range map[string]double.Hook{
+		"fails": double.Failing(on(), "Remove"),
+		"hangs": double.Slow(24*time.Hour, "Remove"),
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			e := newEngine(t, Config{Publisher: accept, Store: double.NewStore(trouble)})
+			nurse := SessionID{Account: "nurse@example.com"}
+			for i := range 300 {
+				disable := PushDisable{Session: phoneSession, Key: node(fmt.Sprint(i))}
+				assert.ErrorIs(t, e.HandleTo(t.Context(), disable, nil), ErrStore, name)
+				synctest.Wait()
+				handle(t, e, PushEnable{Session: nurse, Key: phone})
+			}
+			assert.Equal(t, 256, parts(e)["removals"], name)
+			assert.Error(t, closeWithin(t, e, 0), name)
+			pass(24 * time.Hour) // until the hanging call has returned
+		})
+	}
+}
+
+// The limit for an account's requests does not apply while the Store answers.
+func TestBurstOfRequestsForOneAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(double.Slow(time.Millisecond))
+		e := newEngine(t, Config{Publisher: accept, Store: store})
+		enable := PushEnable{Session: phoneSession, Key: phone}
+		var clients sync.WaitGroup
+		for range 1100 {
+			clients.Go(func() { assert.NoError(t, e.HandleTo(t.Context(), enable, nil)) })
+		}
+		clients.Wait()
+	})
+}
