@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -711,5 +712,45 @@ func TestRefreshDuringFirstEnable(t *testing.T) {
 		status, err := e.Inspect(ctx, juliet)
 		require.NoError(t, err)
 		assert.Len(t, status.Registrations, 2)
+	})
+}
+
+// The Engine gives up a read for which no message waits. The event has waited
+// for the Store nevertheless.
+func TestDecisionWaitedInVain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var waited atomic.Int64
+		decided := func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+			waited.Store(int64(d.Waited()))
+		}
+		store := double.NewStore(double.Failing(on(), "List"))
+		observer := &Observer{Decided: decided}
+		e := newEngine(t, Config{Publisher: accept, Store: store, Observer: observer})
+		handle(t, e, SessionOpen{Session: phoneSession}, HibernationStart{Session: phoneSession})
+		pass(time.Minute)
+		assert.Equal(t, 15*time.Second, time.Duration(waited.Load()))
+	})
+}
+
+// Two devices cannot be read, and one of them is removed. The next message must
+// show that the other one is still unreadable.
+func TestUnreadableAfterRemoval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(nil)
+		keep(t, store, juliet, phone, node("tablet"))
+		store.OnList = func(ctx context.Context, _ string) ([]Registration, error) {
+			hostcall.ReportUnreadable(ctx, hostcall.ErrUnreadable)
+			return nil, nil
+		}
+		e := newEngine(t, Config{Publisher: accept, Store: store})
+		handle(t, e, SessionOpen{Session: phoneSession}, offline("m1"),
+			PushDisable{Session: phoneSession, Key: phone})
+		pass(time.Minute)
+		handle(t, e, offline("m2"))
+
+		ctx := &hostcall.ReadContext{Context: t.Context()}
+		_, err := e.Inspect(ctx, juliet)
+		require.NoError(t, err)
+		assert.ErrorIs(t, ctx.Unreadable(), hostcall.ErrUnreadable)
 	})
 }
