@@ -754,3 +754,22 @@ func TestUnreadableAfterRemoval(t *testing.T) {
 		assert.ErrorIs(t, ctx.Unreadable(), hostcall.ErrUnreadable)
 	})
 }
+
+// Refresh has nothing to do for registrations that are not in memory, even if a
+// write of their account hangs.
+func TestRefreshDoesNotWaitForWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		store := double.NewStore(double.Hanging(release))
+		e := newEngine(t, Config{Publisher: accept, Store: store})
+		disable := PushDisable{Session: phoneSession, Key: phone}
+		go func() { assert.NoError(t, e.HandleTo(t.Context(), disable, nil)) }()
+		synctest.Wait()
+
+		began := time.Now()
+		assert.NoError(t, e.Refresh(t.Context(), juliet))
+		assert.Zero(t, time.Since(began))
+		close(release)
+		synctest.Wait()
+	})
+}
