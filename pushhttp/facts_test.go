@@ -18,31 +18,48 @@ import (
 )
 
 // The History of a busy server is always full. The token from before a
-// reinstallation still has no connection.
+// reinstallation still has no connection. Once a session has ended, nothing
+// shows which token it had.
 func TestOldTokenInFullHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHistory(HistoryConfig{Lines: 50})
 		s := startWith(t, push.Config{Observer: h.Observer()}).with(Config{History: h})
 		desktop := push.SessionID{Account: juliet, ID: "s2"}
+		tablet := push.SessionID{Account: juliet, ID: "s3"}
 		id := push.SessionID{Account: juliet, ID: "s1"}
 		s.raise(
 			push.SessionOpen{Session: id, JID: juliet + "/phone"},
 			push.PushEnable{Session: id, Key: phone},
 			push.PushEnable{Session: id, Key: push.Key{Service: appServer, Node: "new"}},
 			push.SessionOpen{Session: desktop, JID: juliet + "/desktop"},
+			push.SessionOpen{Session: tablet, JID: juliet + "/tablet"},
+			push.PushEnable{Session: tablet, Key: push.Key{Service: "example.org", Node: "only"}},
 		)
 		for range 50 {
 			s.storeOffline("other", "busy@example.com", time.Second)
 		}
 		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)})
-		var page struct{ Answers []shownAnswer }
-		s.data("story?stanza=m1&jid="+juliet, &page)
-		got := make(map[string]Mark)
-		for _, a := range page.Answers {
-			got[a.Node] = a.Mark
+		labels := func() map[string]string {
+			var page struct{ Answers []shownAnswer }
+			s.data("story?stanza=m1&jid="+juliet, &page)
+			byToken := make(map[string]string)
+			for _, a := range page.Answers {
+				byToken[a.Node] = a.Label
+			}
+			return byToken
 		}
-		assert.Equal(t, MarkShown, got["new"])
-		assert.NotEqual(t, MarkShown, got[phone.Node])
+		const connected = "on its connection"
+		const unknown = "connected, or an old token"
+		want := map[string]string{"phone": "not concerned", "new": connected, "only": connected}
+		assert.Equal(t, want, labels())
+
+		s.raise(push.SessionClose{Session: desktop})
+		want["phone"] = unknown
+		assert.Equal(t, want, labels())
+
+		s.raise(push.SessionClose{Session: id}, push.SessionClose{Session: tablet})
+		want["new"] = unknown
+		assert.Equal(t, want, labels())
 	})
 }
 

@@ -67,9 +67,10 @@ type line struct {
 	parts   [len(push.Reply{}.Accepted)]bool
 	carried uint8
 
-	unreadable bool      // event: it has found no device, because none could be read
-	byOperator bool      // change: an operator has switched the device off
-	requester  requester // change: who has asked for the removal
+	unreadable    bool      // event: it has found no device, because none could be read
+	mayBeOldToken bool      // verdict: see collector.mayBeOldToken
+	byOperator    bool      // change: an operator has switched the device off
+	requester     requester // change: who has asked for the removal
 
 	// If there is only one verdict and one stanza ID, verdicts uses the memory
 	// of the fields below. This saves allocations.

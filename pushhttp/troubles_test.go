@@ -159,8 +159,9 @@ func (s *randomStory) compareFullHistory(rows []shownRow) {
 			continue
 		}
 		if reach.Whole || row.At.After(reach.Since) {
-			got := withoutOldTokens(kept[row.ID], row)
-			assert.Equal(s.t, withoutReader(row, got).results(nil), got.results(nil), row.ID)
+			got := kept[row.ID]
+			want := withoutReader(s.withUnknownTokens(row, got), got)
+			assert.Equal(s.t, want.results(nil), got.results(nil), row.ID)
 			continue
 		}
 		var page struct {
@@ -174,15 +175,24 @@ func (s *randomStory) compareFullHistory(rows []shownRow) {
 	}
 }
 
-// withoutOldTokens removes from r the old tokens of connected apps. The Engine
-// calls them connected. Only a History that has seen the change of the token
-// leaves them out, as in the row whole.
-func withoutOldTokens(r, whole shownRow) shownRow {
-	r.Devices = slices.DeleteFunc(r.Devices, func(a shownAnswer) bool {
+// withUnknownTokens returns the true row, but takes from the row partial each
+// answer that admits not to know the token of a connected app. It checks that
+// the app was connected, with that token or with a newer one.
+func (s *randomStory) withUnknownTokens(row, partial shownRow) shownRow {
+	row.Devices = slices.Clone(row.Devices)
+	for _, a := range partial.Devices {
+		if a.Text != fill(unknownTokenWord.text, a.Name, "").String() {
+			continue
+		}
+		var page struct{ Answers []shownAnswer } // a row leaves out old tokens
+		s.data(row.Story, &page)
 		isSame := func(o shownAnswer) bool { return o.key() == a.key() }
-		return a.Mark == MarkShown && a.Node != "" && !slices.ContainsFunc(whole.Devices, isSame)
-	})
-	return r
+		i := slices.IndexFunc(page.Answers, isSame)
+		require.NotEqual(s.t, -1, i, row.ID)
+		assert.Regexp(s.t, "is connected|has got a new device token", page.Answers[i].Text, row.ID)
+		row.Devices = append(slices.DeleteFunc(row.Devices, isSame), a)
+	}
+	return row
 }
 
 // withoutReader returns the true row, but does not say that a device has read
