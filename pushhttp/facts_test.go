@@ -106,12 +106,12 @@ func TestReplayNamesNoStandIn(t *testing.T) {
 		assert.Contains(t, page, "because of the setting NoStandIn")
 		assert.Contains(t, page, "The recording does not show whether")
 
-		// A recording without decisions has only its own clock.
-		cfg := s.pages.cfg
-		cfg.Differences = nil
-		var err error
-		s.pages, err = New(cfg)
-		assert.NoError(t, err)
+		// A running server can have its own clock.
+		s = s.with(Config{History: s.History, Now: time.Now})
+		assert.NotContains(t, s.says("story?stanza=m1&jid="+juliet), "recording")
+
+		// A recording without decisions has such a clock, but no Store.
+		s.pages.cfg.Engine = struct{ Engine }{s.Engine}
 		page = s.says("story?stanza=m1&jid=" + juliet)
 		assert.Contains(t, page, "The recording does not show whether")
 	})
