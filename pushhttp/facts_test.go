@@ -79,6 +79,10 @@ func TestCauseOfDelayOutlastsRead(t *testing.T) {
 		var page struct{ Summary string }
 		s.data("account?jid="+juliet, &page)
 		assert.Contains(t, page.Summary, "The setting ChatInterval says for how long.")
+
+		s.raise(push.Displayed{Account: juliet, Chat: "romeo@example.net", UpTo: "m3"})
+		a := s.pages.info(plainRequest(), juliet, time.Now())
+		assert.Zero(t, a.track.device(phone).delay, "the next delay can have another cause")
 	})
 }
 
@@ -89,8 +93,9 @@ func TestConfirmedWithoutDevice(t *testing.T) {
 		s.raise(
 			push.SessionOpen{Session: id, JID: juliet + "/desktop"},
 			push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)},
-			push.Acknowledged{Session: id, IDs: []string{"m1"}},
 		)
+		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "not know whether the app got")
+		s.raise(push.Acknowledged{Session: id, IDs: []string{"m1"}})
 		assert.Contains(t, s.says("story?stanza=m1&jid="+juliet), "connected and got the message")
 	})
 }
@@ -114,6 +119,9 @@ func TestReplayNamesNoStandIn(t *testing.T) {
 		s.pages.cfg.Engine = struct{ Engine }{s.Engine}
 		page = s.says("story?stanza=m1&jid=" + juliet)
 		assert.Contains(t, page, "The recording does not show whether")
+
+		s.pages.cfg.Cluster = struct{ Cluster }{}
+		assert.False(t, s.pages.isReplay(), "a node has no Store either")
 	})
 }
 
@@ -177,4 +185,24 @@ func TestDisabledDeviceNeedsNoDatabase(t *testing.T) {
 		assert.Zero(t, time.Since(began))
 		time.Sleep(time.Minute)
 	})
+}
+
+// On a quiet server, the latest line can be older than an hour.
+func TestProblemsAreOfLastHour(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWith(t, push.Config{})
+		s.CommandFailed(juliet, appServer, nil)
+		assert.NotEmpty(t, s.pages.problems(time.Now()))
+		assert.Empty(t, s.pages.problems(time.Now().Add(2*time.Hour)))
+	})
+}
+
+// If this server loses its connection, earlier answers of another push service
+// prove nothing.
+func TestAllServicesFallSilent(t *testing.T) {
+	all := []serviceView{
+		{Service: appServer, State: serviceSilent},
+		{Service: "push.example.org", State: serviceSilent, Accepted: 1},
+	}
+	assert.Contains(t, all[0].explain(all).String(), "Check this server’s own connection")
 }

@@ -95,6 +95,7 @@ func TestPseudonymOfStoredUser(t *testing.T) {
 			assert.Len(t, s.pages.names.lookedUp, 1, "unknown names must take no room")
 			path := "account?jid=" + s.pages.shown().jid(juliet)
 			assert.Contains(t, s.says(path), "no longer accepted notifications.", first)
+			synctest.Wait() // a failed read of the Keeper would be repeated after the test
 			down.Store(true)
 			assert.NotContains(t, s.get(path).Body.String(), "juliet")
 			down.Store(false)
@@ -156,5 +157,30 @@ func TestStripAfterUnseenRevival(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(time.Hour)
 		assert.NotContains(t, s.get("account?jid="+juliet).Body.String(), disabled)
+	})
+}
+
+// The Engine does not learn who has deleted a device in the database.
+func TestDeletionIsOnlyFound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := push.NewMemoryStore()
+		s := startOn(t, store, failWith(nil))
+		s.asleep(juliet, phone)
+		_, err := store.Remove(t.Context(), juliet, phone)
+		require.NoError(t, err)
+		require.NoError(t, s.Refresh(t.Context(), juliet))
+		synctest.Wait()
+		assert.Contains(t, s.says("account?jid="+juliet), "found that phone was no longer in")
+	})
+}
+
+func TestConnectionOnUnreachableNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWith(t, push.Config{})
+		id := s.asleep(juliet, phone)
+		s.pages.cfg.Engine = unreachable{s.Engine}
+		var page struct{ Summary string }
+		s.data(pageURL("session", "jid", juliet, "id", id.ID), &page)
+		assert.Contains(t, page.Summary, "does not know whether")
 	})
 }

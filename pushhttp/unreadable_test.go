@@ -3,6 +3,8 @@ package pushhttp
 import (
 	"context"
 	"fmt"
+	"net/http"
+	"net/url"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -33,7 +35,10 @@ func TestUnreadableDevices(t *testing.T) {
 	const head = "Stored devices cannot be read"
 	for name, readFirst := range map[string]func(s *scene){
 		"message": func(*scene) {},
-		"look-up": func(s *scene) { assert.Contains(s.t, s.follow("find?q=juliet"), head) },
+		"look-up": func(s *scene) {
+			assert.Contains(s.t, s.follow("find?q=juliet"), head)
+			assert.Contains(s.t, s.says(""), head)
+		},
 		"login": func(s *scene) {
 			s.raise(push.SessionOpen{Session: push.SessionID{Account: juliet, ID: "s1"}})
 		},
@@ -51,6 +56,10 @@ func TestUnreadableDevices(t *testing.T) {
 					assert.NotRegexp(t, "No device|no device|not answer|is well", v.Summary)
 				}
 				assert.Contains(t, s.says("accounts?only=trouble"), "could not be read")
+				events := s.says("account?view=events&jid=" + juliet)
+				assert.Contains(t, events, push.ReasonStore.Sentence())
+				form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {phone.Node}}
+				assert.Equal(t, http.StatusServiceUnavailable, s.post("ping", form).Code)
 
 				isRepaired.Store(true)
 				assert.NoError(t, s.Refresh(t.Context(), juliet))
@@ -61,6 +70,20 @@ func TestUnreadableDevices(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The warning ends when the app enables push again, and not only when an
+// operator opens a page.
+func TestTimeOfRepair(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var isRepaired atomic.Bool
+		s := startWith(t, push.Config{Store: withoutKey(&isRepaired)})
+		s.storeOffline("m1", juliet, time.Hour)
+		isRepaired.Store(true)
+		s.enable(juliet, phone)
+		time.Sleep(time.Hour)
+		assert.Contains(t, s.says(""), "All is well since 01:00")
+	})
 }
 
 func TestUnreadableAccountsAreLimited(t *testing.T) {
