@@ -127,6 +127,27 @@ func TestMoveKeepsQuery(t *testing.T) {
 	})
 }
 
+// The client queries its archive on one node, and sends its presence to
+// another, which has stored the message offline.
+func TestMoveRepeatsNoResult(t *testing.T) {
+	bubble(t, func(first *world) {
+		next := newWorld(first.t, 2)
+		for _, w := range []*world{first, next} {
+			w.connect("romeo", "balcony").Chat("juliet@localhost", "hello")
+		}
+		settle()
+		phone, got := first.bindCounting()
+		archive(first.t, phone)
+		first.drop(phone)
+		first.move(phone, next)
+		phone = next.resume(phone)
+		defer phone.Close()
+		next.ok(phone.Available())
+		settle()
+		assert.Equal(next.t, map[string]int{"hello": 1}, got.seen)
+	})
+}
+
 // A session has moved, but is not resumed. It must end, and leave its room.
 func TestMovedSessionLeavesRoom(t *testing.T) {
 	inChannel(t, func(c channel) {

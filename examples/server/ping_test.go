@@ -27,6 +27,8 @@ func (w *world) connectUnmanaged(resource string) *peer.Client {
 	return c
 }
 
+func hasPing(e *element.Element) bool { return e.Child(nsPing, "ping") != nil }
+
 // The app enables push only at its first login, and hangs after each login.
 func TestHangingPhoneRings(t *testing.T) {
 	bubble(t, func(w *world) {
@@ -44,6 +46,45 @@ func TestHangingPhoneRings(t *testing.T) {
 			assert.True(w.t, phone.IsGone())
 			phone = w.connectUnmanaged("phone")
 		}
+	})
+}
+
+// Further messages do not give a hanging phone more time.
+func TestHangingPhoneRingsInBusyChat(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo := w.connect("romeo", "balcony")
+		phone := w.connectUnmanaged("phone")
+		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		romeo.Chat("juliet@localhost", "first")
+		w.published(50 * time.Second)
+		romeo.Chat("juliet@localhost", "second")
+		w.published(15*time.Second, "n1 alert")
+	})
+}
+
+// The app hangs, and then logs in with another resource.
+func TestSupersededSessionMustAnswerPing(t *testing.T) {
+	bubble(t, func(w *world) {
+		old := w.connectUnmanaged("old")
+		w.ok(old.EnablePush(w.ctx(), pushDomain, "n1", ""))
+		w.connect("romeo", "balcony").Chat(old.JID, "hello")
+		w.ok(w.connect("juliet", "new").EnablePush(w.ctx(), pushDomain, "n1", ""))
+		time.Sleep(2 * pingTimeout)
+		assert.True(w.t, old.IsGone())
+	})
+}
+
+func TestUnimportantStanzasNeedNoPing(t *testing.T) {
+	bubble(t, func(w *world) {
+		romeo := w.connect("romeo", "balcony")
+		phone := w.connectUnmanaged("phone")
+		w.ok(romeo.Raw([]byte(`<presence to="juliet@localhost/phone"/>
+			<iq type="result" id="1" to="juliet@localhost/phone"/>
+			<message type="chat" to="juliet@localhost">
+			<composing xmlns="` + nsChatStates + `"/><thread>1</thread></message>`)))
+		_, err := phone.Receive(w.soon(), isTyping)
+		w.ok(err)
+		w.nothing(phone, "a ping", hasPing)
 	})
 }
 
@@ -95,10 +136,9 @@ func TestLateRefusalAnswersPing(t *testing.T) {
 		page := w.connectUnmanaged("page")
 		w.ok(page.EnablePush(w.ctx(), pushDomain, "n1", ""))
 		romeo := w.connect("romeo", "balcony")
-		isPing := func(e *element.Element) bool { return e.Child(nsPing, "ping") != nil }
 		for range 3 {
 			romeo.Chat("juliet@localhost", "hello")
-			ping, err := page.Receive(w.soon(), isPing)
+			ping, err := page.Receive(w.soon(), hasPing)
 			w.ok(err)
 			time.Sleep(50 * time.Second)
 			w.ok(page.Send(element.Error(ping, "cancel", "service-unavailable")))
