@@ -52,6 +52,14 @@ func TestIntegrationOfInactiveApp(t *testing.T) {
 	}
 }
 
+// A server without XEP-0352 could end the stream at <inactive/>. Without
+// ClientConfig.Route, no room can mention the user.
+func TestIntegrationSkipsForInactiveApp(t *testing.T) {
+	testenv.Long(t)
+	build{mistake: "no <r/> while inactive"}.wantOnlyHint(t, "")
+	build{csi: true, local: true, mistake: "holds messages without a text"}.wantOnlyHint(t, "")
+}
+
 // Outside a bubble, each needless wait brings a server's test nearer to the time
 // limit of go test.
 func TestIntegrationWaitsOnlyForHeldMention(t *testing.T) {
