@@ -1,7 +1,8 @@
 // Command mellium is a small XMPP server with push notifications, built on
 // mellium.im/xmpp. Its users log in, chat, and get their offline messages. It
 // has no rosters, no archive and no stream management, and drops stanzas that
-// it cannot deliver. Each client must answer its pings.
+// it cannot deliver. It disconnects each client that ignores its pings, even a
+// script without push.
 //
 // Push services are on other domains, and mellium.im/xmpp cannot log in to
 // other servers. With the flag -s2s, the program reaches push services through

@@ -25,6 +25,9 @@
 //     silent until its connection ends, and may not even ring then. jackal's
 //     setting send_pings is no cure, because its timeout also ends sessions
 //     that could be resumed.
+//   - The module sends <r/> only after Config.AckRequest. A hanging phone rings
+//     that much later. A phone that loses its connection within that time can
+//     ring for a message that it has.
 //   - A connection stays open if the client does not answer the module's <r/>.
 //     The phone rings, but contacts still see it as online.
 //   - The queue of an ended session is not stored. A phone can ring for a
@@ -34,8 +37,9 @@
 //     push again, and ring for the next owner of the name.
 //   - The blocklist does not apply to components, so their blocked senders can
 //     still ring a phone.
-//   - A component's subscription request is not stored, and wakes no phone that
-//     has logged out.
+//   - A component's chat message or subscription request is not stored, and
+//     wakes no phone that has logged out.
+//   - A repeated subscription request is not dropped, and can alert again.
 //   - A room's greeting is reported like any other line, so a phone can ring
 //     when a laptop joins.
 //   - Rooms are not told that a session has ended. Their lines then ring the
@@ -45,6 +49,8 @@
 //   - A room's presences are not held back. A busy channel can fill the queue
 //     of a sleeping phone (max_queue_size), which ends its session.
 //   - jackal accepts messages during [Module.Stop], and they notify nobody.
+//   - cmd/jackal-push allows 30 seconds for a stop. If Docker kills it after
+//     ten, alerts can be lost or repeated.
 //   - All domains share one Host, so publishes come from the first domain.
 //
 // [README]: https://github.com/xmpp-push/push/blob/main/hosts/jackal/README.md
