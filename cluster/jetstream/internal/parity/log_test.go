@@ -141,10 +141,14 @@ func TestDeviceProblem(t *testing.T) {
 		w.enable(append(others, juliet)...)
 		w.raise(message(juliet, "m1"))
 		w.logged("push: publish transient")
+		failures := func() int { return w.inspect(juliet).Registrations[0].Tries }
 		for _, a := range others {
+			before := failures()
 			w.pass(time.Hour)
 			w.raise(message(a, "m1"))
 			w.awaitSentTo(a)
+			// Otherwise all hours can pass during one try of a cluster.
+			w.until("her phone has failed again", func() bool { return failures() > before })
 		}
 		w.assertLogged(deviceProblem)
 	})

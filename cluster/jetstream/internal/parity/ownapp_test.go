@@ -27,9 +27,11 @@ type appWorld struct {
 	*world
 	host    *pushhost.Host
 	devices *ownapp.Devices
-	bodies  chan string  // of the requests to FCM
-	refuses atomic.Bool  // FCM answers that Apple does not know the token
-	advices atomic.Int32 // to extend a session
+	bodies  chan string // of the requests to FCM
+	refuses atomic.Bool // FCM answers that Apple does not know the token
+
+	isExtended atomic.Bool  // according to the latest advice
+	extensions atomic.Int32 // how often isExtended has become true
 }
 
 func bothWithApp(t *testing.T, body func(w *appWorld)) {
@@ -68,9 +70,12 @@ func (w *appWorld) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusBadRequest, Body: io.NopCloser(answer)}, nil
 }
 
+// ResumeTimeout ignores a repeated advice. An owner sends one again if the
+// session's node is slow to confirm it.
 func (w *appWorld) ResumeTimeout(_ push.SessionID, timeout time.Duration, _ push.Reason) {
-	if timeout > 0 {
-		w.advices.Add(1)
+	wasExtended := w.isExtended.Swap(timeout > 0)
+	if timeout > 0 && !wasExtended {
+		w.extensions.Add(1)
 	}
 }
 
@@ -86,7 +91,7 @@ func (w *appWorld) fallAsleep() *pushhost.Session {
 	s := w.host.Open(pushhost.Client{JID: juliet + "/a", ID: "phone"})
 	s.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" resume="true" id="x"/>`))
 	s.Disconnected()
-	w.until("the session is extended", func() bool { return w.advices.Load() == 1 })
+	w.until("the session is extended", func() bool { return w.extensions.Load() == 1 })
 	return s
 }
 
@@ -115,7 +120,7 @@ func TestOwnAppGetsTokenWhileAsleep(t *testing.T) {
 	bothWithApp(t, func(w *appWorld) {
 		w.fallAsleep()
 		w.register(juliet, "phone", "new-token")
-		w.until("the session is extended again", func() bool { return w.advices.Load() == 2 })
+		w.until("the session is extended again", func() bool { return w.extensions.Load() == 2 })
 	})
 }
 

@@ -6,6 +6,7 @@
 package parity_test
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -33,6 +34,7 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/natstest"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -67,8 +69,19 @@ type pair struct {
 }
 
 func (p pair) Services() []push.ServiceStatus { return p.owner.Services() }
-func (p pair) Waiting() []push.AccountStatus  { return p.owner.Waiting() }
 func (p pair) Hooks() []push.HookStatus       { return append(p.Node.Hooks(), p.owner.Hooks()...) }
+
+// Waiting asks the owner again if it may have given up. Its empty result would
+// otherwise say that everything is sent.
+func (p pair) Waiting() []push.AccountStatus {
+	for {
+		began := time.Now()
+		all := p.owner.Waiting()
+		if time.Since(began) < timing.Waiting {
+			return all
+		}
+	}
+}
 
 func (p pair) Close(ctx context.Context) error {
 	return errors.Join(p.Node.Close(ctx), p.owner.Close(ctx))
@@ -148,26 +161,44 @@ type clock struct{ ahead atomic.Int64 }
 
 func (c *clock) Dial(network, address string) (net.Conn, error) {
 	conn, err := net.Dial(network, address)
-	return clockConn{conn, c}, err
+	return &clockConn{Conn: conn, clock: c, lines: bufio.NewReader(conn)}, err
 }
 
+// clockConn reads whole lines, because a single read can end within a time.
 type clockConn struct {
 	net.Conn
 	clock *clock
+	lines *bufio.Reader
+	rest  []byte // of the current line
 }
 
-var timeHeader = regexp.MustCompile(`Nats-Time-Stamp: (\S{19})`)
+func (c *clockConn) Read(p []byte) (int, error) {
+	if len(c.rest) == 0 {
+		line, err := c.lines.ReadBytes('\n')
+		if len(line) == 0 {
+			return 0, err
+		}
+		c.clock.advance(line)
+		c.rest = line
+	}
+	n := copy(p, c.rest)
+	c.rest = c.rest[n:]
+	return n, nil
+}
 
-func (c clockConn) Read(p []byte) (int, error) {
+// messageTime matches the time of a stored message. It is usually in a header.
+// But if NATS is slow, a node asks the leader, which answers in JSON.
+var messageTime = regexp.MustCompile(`(?:Nats-Time-Stamp: |"time":")(\S{19})`)
+
+// advance changes the times in a line.
+func (c *clock) advance(line []byte) {
 	const layout = "2006-01-02T15:04:05"
-	n, err := c.Conn.Read(p)
-	ahead := time.Duration(c.clock.ahead.Load())
-	for _, m := range timeHeader.FindAllSubmatch(p[:n], -1) {
+	ahead := time.Duration(c.ahead.Load())
+	for _, m := range messageTime.FindAllSubmatch(line, -1) {
 		if at, err := time.Parse(layout, string(m[1])); err == nil {
 			copy(m[1], at.Add(ahead).Format(layout))
 		}
 	}
-	return n, err
 }
 
 // complete sets the fields of a Config that the test has left out.
