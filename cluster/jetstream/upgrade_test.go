@@ -3,6 +3,9 @@ package jetstream
 import (
 	"cmp"
 	"context"
+	"crypto/ecdh"
+	"crypto/rand"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +17,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/wishes"
 )
 
 // TestRollingUpgrade starts a cluster with the program of an earlier commit,
@@ -22,7 +26,10 @@ import (
 // PUSH_CLUSTER_OLD=COMMIT selects another commit.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
+	f := newFleet(t, 3, func(c *childConfig) {
+		c.Lease = time.Second
+		c.SnapshotEvery = 50
+	}, nil)
 	old := programOf(t, cmp.Or(os.Getenv("PUSH_CLUSTER_OLD"), "0efce778"))
 	for _, p := range f.procs {
 		p.cfg.Program = old
@@ -36,11 +43,71 @@ func TestRollingUpgrade(t *testing.T) {
 		assert.Equal(t, partition.First, p.writtenVersion(),
 			"a node must write the first version while old nodes exist")
 	}
+	writer := f.passLineThroughOldNode()
 	f.procs[2].leave()
 	f.procs[2].startUpgraded()
 	awaitLaterVersion(t, f.procs)
 	time.Sleep(500 * time.Millisecond)
 	l.end(t)
+
+	require.Zero(t, f.toldOf(writer))
+	f.replyInRoom(writer, "romeo", "his", "hers")
+	isNotified := func() bool { return f.toldOf(writer) > 0 }
+	assert.Eventually(t, isNotified, time.Minute, 50*time.Millisecond, "her line is forgotten")
+}
+
+// passLineThroughOldNode lets a user write the line "hers" in a room, and
+// returns her account. It restarts her upgraded owner n0, so that the old node
+// n2 reads a new snapshot with that line, and writes it again.
+func (f *fleet) passLineThroughOldNode() (account string) {
+	for i := 0; ; i++ {
+		account = fmt.Sprintf("writer%d@example.com", i)
+		p := partition.Of(account, f.procs[0].cfg.Partitions)
+		owner := partition.Chosen([]string{"n0", "n1", "n2"}, p)
+		if owner == "n0" && partition.Chosen([]string{"n1", "n2"}, p) == "n2" {
+			break
+		}
+	}
+	// On a slow machine, n2 can find the line in the log instead. It then
+	// remembers the line only for a device that asks for content.
+	key, err := ecdh.P256().GenerateKey(rand.Reader)
+	require.NoError(f.t, err)
+	auth := wishes.NewSecret("16 bytes of auth")
+	send := &wishes.WebPush{Public: key.PublicKey().Bytes(), Auth: auth}
+	request := enable(account)
+	request.Node = push.Push2Node + "phone"
+	request.Wishes = &wishes.Wishes{Push2: &wishes.Push2{
+		Client:  wishes.NewSecret("token"),
+		Matches: []wishes.Match{{Profile: wishes.MatchImportant, Send: send}},
+	}}
+	require.NoError(f.t, push.CheckEvent(request))
+	causeSnapshot := func() {
+		for range 2 * f.procs[0].cfg.SnapshotEvery {
+			f.replyInRoom(account, "nurse", rand.Text(), "other")
+		}
+		f.must(1, request) // waits for the owner
+	}
+
+	f.must(1, request)
+	f.replyInRoom(account, "jule", "hers", "other")
+	causeSnapshot()
+	f.procs[0].leave()
+	f.owned()
+	causeSnapshot()
+	f.procs[0].startUpgraded()
+	return account
+}
+
+// replyInRoom reports a reply that names nobody, in a channel where the user's
+// nickname is jule.
+func (f *fleet) replyInRoom(account, nick, id, target string) {
+	const format = `<message type="groupchat" from="verona@rooms.example.net/%s"><body>Hi</body>` +
+		`<stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="%s"/>` +
+		`<reply xmlns="urn:xmpp:reply:0" id="%s"/></message>`
+	st, err := push.ParseStanza(id, fmt.Appendf(nil, format, nick, id, target))
+	require.NoError(f.t, err)
+	st.Info = &push.ChatInfo{Nick: "jule", Public: push.FactYes}
+	f.must(1, push.RoomMessage{Account: account, Stanza: st})
 }
 
 // TestOutdatedNode suspends the last old node for so long that the upgraded
