@@ -425,6 +425,10 @@ func (l *Local) RestoredPresences() (list []push.Event) {
 //
 // Limit: A session with HibernationStart.Until is left out, and ends at that
 // time. Its host does not report the end, which may have passed.
+//
+// Limit: The result has no stanzas. The host must report those of its failed
+// events again, as package pushhost does. Otherwise they may notify nobody
+// until the extended session ends.
 func (l *Local) Unadvised() (list []push.Event) {
 	for account, sessions := range l.sessions {
 		for _, s := range sessions {

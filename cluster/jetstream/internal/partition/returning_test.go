@@ -39,6 +39,9 @@ func TestNewestSessionStaysBound(t *testing.T) {
 		"two logins in an outage": {
 			"login b1, down a, unlogged open a2, unlogged open a1, back a", "a1",
 		},
+		"an ID is used again": {
+			"login b1, down a, unlogged open a1, unlogged open a2, unlogged open a1, back a", "a1",
+		},
 		"the older of them is repaired": {
 			"login b1, down a, unlogged open a1, unlogged open a2, repair a1, back a", "a2",
 		},
@@ -100,6 +103,19 @@ func TestSleepDuringOutage(t *testing.T) {
 		assert.Equal(t, want, extended, steps)
 		assert.Equal(t, want != nil, s.bound().Hibernated, steps)
 	}
+}
+
+// A host that sets HibernationStart.Until does not report the session's end.
+func TestSessionWithUntilEndsAfterOutage(t *testing.T) {
+	s := newOutageStory(t)
+	s.play("login a1, down a")
+	id := push.SessionID{Account: julietsPhone.Account, ID: "a1"}
+	until := s.now.Add(time.Minute)
+	s.nodes["a"].local.Events(push.HibernationStart{Session: id, Until: until}, false)
+	s.play("back a")
+	assert.True(t, s.bound().Hibernated)
+	s.Advance(until.Add(time.Second), new(Out))
+	assert.Empty(t, s.Inspect(id.Account).Sessions)
 }
 
 func TestPresenceOutlastsNode(t *testing.T) {
