@@ -60,9 +60,9 @@ func TestIntegrationSkipsForInactiveApp(t *testing.T) {
 	build{csi: true, local: true, mistake: "holds messages without a text"}.wantOnlyHint(t, "")
 }
 
-// Outside a bubble, each needless wait brings a server's test nearer to the time
-// limit of go test.
-func TestIntegrationWaitsOnlyForHeldMention(t *testing.T) {
+// Outside a bubble, each needless wait brings a server's test nearer to the
+// time limit of go test.
+func TestIntegrationWaitsOnlyForWhatIsHeld(t *testing.T) {
 	testenv.Long(t)
 	duration := func(habit string) (took time.Duration) {
 		synctest.Test(t, func(t *testing.T) {
@@ -75,6 +75,7 @@ func TestIntegrationWaitsOnlyForHeldMention(t *testing.T) {
 	usual := duration("ignores the state")
 	assert.Less(t, duration("drops messages without a text")-usual, 10*time.Second)
 	assert.Less(t, duration("sends a room's messages in batches")-usual, 40*time.Second)
+	assert.Less(t, duration("sends <r/> later")-usual, 20*time.Second)
 }
 
 func TestIntegrationOfFormerResource(t *testing.T) {

@@ -61,8 +61,8 @@ func (c *check) holdsMention(room *remoteRoom, limit time.Duration) bool {
 }
 
 // ringsForDelivered sends the inactive phone a chat state and a text. It
-// reports whether the phone gets the text, and yet rings within the limit, or
-// when it then loses its connection.
+// reports whether the phone gets the text, and yet rings. The phone loses its
+// connection when it has acknowledged the text, or else at the limit.
 func (c *check) ringsForDelivered(limit time.Duration) bool {
 	isText := func(e *element.Element) bool { return peer.BodyOf(e) == bodyText }
 	c.phone.deactivate()
@@ -75,8 +75,14 @@ func (c *check) ringsForDelivered(limit time.Duration) bool {
 	if c.rings(quietTime) { // a server may wake an inactive app at once on purpose
 		return false
 	}
-	if c.rings(limit) {
-		return true
+	for range limit / quietTime {
+		hasAcked := !c.phone.session.OwesAck()
+		if c.rings(quietTime) {
+			return true
+		}
+		if hasAcked { // and the server has had time to read that
+			break
+		}
 	}
 	c.phone.Cut() // the phone now rings for each message that counts as unacknowledged
 	return c.rings(quietTime)
