@@ -44,7 +44,7 @@ func TestNoClaimsWithoutHistory(t *testing.T) {
 		s.asleep(juliet, phone)
 		assert.NotContains(t, s.follow("find?q=juliet+00:00"), nothingSeen)
 		assert.NotRegexp(t, "not been used|not used|0 accepted", s.says("service?name="+appServer))
-		assert.Contains(t, s.says(""), "No problem is known")
+		assert.Contains(t, s.says(""), "All is well as far as these pages know")
 	})
 }
 

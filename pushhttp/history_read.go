@@ -167,11 +167,8 @@ func (h *History) latestFailure(name string, device push.Key) failure {
 }
 
 // unreadableAccounts returns the accounts whose stored devices were unreadable
-// at their latest read, in no particular order. h can be nil.
+// at their latest read, in no particular order.
 func (h *History) unreadableAccounts() []string {
-	if h == nil {
-		return nil
-	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.Collect(maps.Keys(h.unreadable))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/probe"
 )
 
 // This file shows that the Store cannot decode the devices of an account, for
@@ -38,6 +39,9 @@ func (p *Handler) inspect(
 func (p *Handler) unreadableAccount(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
+	if p.cfg.History == nil {
+		return p.lastUnreadable(ctx)
+	}
 	names := p.cfg.History.unreadableAccounts()
 	slices.Sort(names)
 	for _, name := range names {
@@ -46,6 +50,19 @@ func (p *Handler) unreadableAccount(ctx context.Context) string {
 		}
 	}
 	return ""
+}
+
+// lastUnreadable is unreadableAccount without a History. The Engine remembers
+// only the latest account, and does so even after its repair.
+func (p *Handler) lastUnreadable(ctx context.Context) string {
+	name := probe.LastUnreadable(p.cfg.Engine)
+	if name == "" {
+		return ""
+	}
+	if _, unreadable, err := p.inspect(ctx, name); err != nil || !unreadable {
+		return ""
+	}
+	return name
 }
 
 // unreadableWord is for a message that has found only unreadable devices.

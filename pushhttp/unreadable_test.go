@@ -60,10 +60,13 @@ func TestUnreadableDevices(t *testing.T) {
 				assert.Contains(t, events, push.ReasonStore.Sentence())
 				form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {phone.Node}}
 				assert.Equal(t, http.StatusServiceUnavailable, s.post("ping", form).Code)
+				withoutHistory := s.with(Config{})
+				assert.Contains(t, withoutHistory.says(""), head)
 
 				isRepaired.Store(true)
 				assert.NoError(t, s.Refresh(t.Context(), juliet))
 				assert.Contains(t, s.says(""), "All is well since 01:00")
+				assert.NotContains(t, withoutHistory.says(""), head)
 				page := s.says("account?jid=" + juliet)
 				assert.NotContains(t, page, head)
 				assert.Contains(t, page, "could not read the user’s stored devices")

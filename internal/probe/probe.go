@@ -19,12 +19,17 @@ import (
 type Port struct {
 	sizes          func() map[string]int
 	overtakesReads func(account string) bool
+	lastUnreadable func() string
 }
 
-// NewPort returns a Port for which Sizes and OvertakesReads call the given
-// functions.
-func NewPort(sizes func() map[string]int, overtakesReads func(account string) bool) Port {
-	return Port{sizes, overtakesReads}
+// NewPort returns a Port for which Sizes, OvertakesReads and LastUnreadable
+// call the given functions.
+func NewPort(
+	sizes func() map[string]int,
+	overtakesReads func(account string) bool,
+	lastUnreadable func() string,
+) Port {
+	return Port{sizes, overtakesReads, lastUnreadable}
 }
 
 func (p *Port) port() *Port { return p }
@@ -37,6 +42,16 @@ func Sizes(engine interface{ port() *Port }) map[string]int { return engine.port
 // Store, while those of the given account need not. It is for package pushhost.
 func OvertakesReads(engine interface{ port() *Port }, account string) bool {
 	return engine.port().overtakesReads(account)
+}
+
+// LastUnreadable returns the latest account whose stored devices a *push.Engine
+// could not read. It returns "" if there is none, and for other engines.
+func LastUnreadable(engine any) string {
+	e, ok := engine.(interface{ port() *Port })
+	if !ok || e.port().lastUnreadable == nil {
+		return ""
+	}
+	return e.port().lastUnreadable()
 }
 
 // Lane returns the lane in which the notification of a registration waits. The
