@@ -15,7 +15,7 @@ import (
 //	3 ignores an end in a carbon copy          pushes her <reject/>
 //	4 needs the caller in an end (Siskin)      pushes her second stanza too
 //	5 sends <reject/> for a pushed end         pushes no answer after a login
-//	6 also hangs up its own call (Siskin)      omits 4 if it may have answered
+//	6 also hangs up its own call (Siskin)      skips row 4 if it may be talking
 //	7 reads one stanza in a notification       sends an end without alerts
 //	8 gives up its own call with <reject/>     reads that as <retract/>
 //
@@ -99,7 +99,7 @@ func (a *Account) needsSecondEnd(r *registration, st *Stanza) bool {
 	return isOtherDevice && !a.isConnected(r)
 }
 
-// dropAnswers drops the pending ends that say that she has answered. It is
+// dropAnswers drops the pending pushes of her <accept/> or <proceed/>. It is
 // called when r's device connects, and so could reject her call (habit 5).
 //
 // Limit: The app then rings on, unless its session brings her <accept/>.

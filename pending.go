@@ -10,8 +10,9 @@ import (
 
 // The rules decide whether a stanza notifies a device. The files pending*.go
 // keep that notification until the device's push service has accepted it. This
-// file has the four methods that lead it there. They read no clock and send
-// nothing, so their caller, such as the Engine, does in effect this:
+// file has the four methods that schedule, begin and end a publish. They read
+// no clock and send nothing, so their caller, such as the Engine, does in
+// effect this:
 //
 //	sleep until a.Next()
 //	for _, key := range a.Due(now) {

@@ -65,7 +65,7 @@ const (
 const (
 	// quietCauses keep an alert from a user who does not need it now.
 	quietCauses = forHost | forFetch | forGrace | forDoNotDisturb
-	// wantedCauses are no sign of trouble.
+	// wantedCauses are intended, so they do not make a notification late.
 	wantedCauses = forStanzas | forPause | quietCauses
 	// sendCauses apply while no publish is in flight.
 	sendCauses = wantedCauses | forRetry
@@ -144,7 +144,7 @@ func (p *pacer) endHostDelay() {
 //	wait   follows                          holds back
 //	pause  each publish                     all notifications
 //	retry  a failure, such as a timeout     the notification that has failed
-//	block  a failure that is the device's   all notifications
+//	block  an error that blames the device  all notifications
 //
 // A pause lasts for ServiceTraits.Interval, or else for Policy.MinInterval. A
 // block is a pause that lasts at least until the retry. All three end early for
@@ -351,9 +351,9 @@ type quietTime struct {
 // never is later than any other instant.
 const never = instant(math.MaxInt64)
 
-// quietWait returns the quiet time of r's device, whatever is waiting. It
-// checks the reasons at each call, so the quiet time ends when they no longer
-// apply.
+// quietWait returns the quiet time of r's device, even if a call is waiting,
+// which would skip it. It checks the reasons each time, so the quiet time
+// ends when they no longer apply.
 func (a *Account) quietWait(r *registration) (w wait) {
 	q := &r.pace.quiet
 	if q.waived {

@@ -90,7 +90,7 @@ func filterReason(m *wishes.Match, in *ruleInput, st *Stanza, chat *chatFacts,
 	}
 	// The client chooses replies separately, so they are no mentions here.
 	if f.Mention {
-		if mentioned, whyUnknown := chat.mentionByName(st); mentioned != FactNo {
+		if mentioned, whyUnknown := chat.checkName(st); mentioned != FactNo {
 			opts.noteUnknown(whyUnknown)
 			return ReasonNone
 		}

@@ -25,9 +25,9 @@ func (c *chatFacts) mention(st *Stanza) Fact {
 	return c.mentioned
 }
 
-// mentionByName is like mention, but replies and reactions do not count. It
+// checkName is like mention, but replies and reactions do not count. It
 // also returns why the result is FactUnknown.
-func (c *chatFacts) mentionByName(st *Stanza) (mentioned Fact, whyUnknown string) {
+func (c *chatFacts) checkName(st *Stanza) (mentioned Fact, whyUnknown string) {
 	mentioned, whyUnknown = c.findName(st)
 	c.onlyAnswers = c.mention(st) != mentioned
 	return mentioned, whyUnknown
@@ -50,7 +50,7 @@ func (c *chatFacts) answersUser(st *Stanza) bool {
 	return c.refersToUser || st.RepliesTo(&c.self)
 }
 
-// findName computes the result of mentionByName.
+// findName computes the result of checkName.
 func (c *chatFacts) findName(st *Stanza) (mentioned Fact, whyUnknown string) {
 	switch {
 	case c.info.Mentioned != FactUnknown: // the host has said it

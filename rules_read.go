@@ -18,8 +18,6 @@ import (
 // message that she has read. A message of her own names none, and reads those
 // that came before it. If she has just sent it, these are all. But its copy in
 // a queue can be hours old, and must leave the answer to it unread.
-//
-// Signs come from handleDisplayed, handleReflection and applyToEarlier.
 type readSign struct {
 	chat string
 	// upTo is the ID that a marker names. It is empty for other signs.
