@@ -39,10 +39,7 @@ func (p *Handler) inspect(
 func (p *Handler) unreadableAccount(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if p.cfg.History == nil {
-		return p.lastUnreadable(ctx)
-	}
-	names := p.cfg.History.unreadableAccounts()
+	names := p.knownUnreadable()
 	slices.Sort(names)
 	for _, name := range names {
 		if _, unreadable, err := p.inspect(ctx, name); unreadable || err != nil {
@@ -52,17 +49,19 @@ func (p *Handler) unreadableAccount(ctx context.Context) string {
 	return ""
 }
 
-// lastUnreadable is unreadableAccount without a History. The Engine remembers
-// only the latest account, and does so even after its repair.
-func (p *Handler) lastUnreadable(ctx context.Context) string {
-	name := probe.LastUnreadable(p.cfg.Engine)
-	if name == "" {
-		return ""
+// knownUnreadable returns the accounts whose latest read found their devices
+// unreadable.
+//
+// Limit: Without a History, only the latest account is known. If that one is
+// repaired, the warning ends until the Engine reads another.
+func (p *Handler) knownUnreadable() []string {
+	if h := p.cfg.History; h != nil {
+		return h.unreadableAccounts()
 	}
-	if _, unreadable, err := p.inspect(ctx, name); err != nil || !unreadable {
-		return ""
+	if name := probe.LastUnreadable(p.cfg.Engine); name != "" {
+		return []string{name}
 	}
-	return name
+	return nil
 }
 
 // unreadableWord is for a message that has found only unreadable devices.

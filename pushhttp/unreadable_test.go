@@ -89,6 +89,31 @@ func TestTimeOfRepair(t *testing.T) {
 	})
 }
 
+// A failing database neither ends the warning, nor brings it back.
+func TestUnreadableWithoutHistory(t *testing.T) {
+	const head = "Stored devices cannot be read"
+	synctest.Test(t, func(t *testing.T) {
+		var isRepaired, isDown atomic.Bool
+		store := double.NewStore(nil)
+		store.OnList = func(ctx context.Context, account string) ([]push.Registration, error) {
+			if isDown.Load() {
+				return nil, assert.AnError
+			}
+			return withoutKey(&isRepaired).List(ctx, account)
+		}
+		s := startWith(t, push.Config{Store: store}).with(Config{})
+		s.storeOffline("m1", juliet, 49*time.Hour)
+		isDown.Store(true)
+		assert.Contains(t, s.says(""), head)
+
+		isDown.Store(false)
+		isRepaired.Store(true)
+		assert.NotContains(t, s.says(""), head)
+		isDown.Store(true)
+		assert.NotContains(t, s.says(""), head)
+	})
+}
+
 func TestUnreadableAccountsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHistory(HistoryConfig{Lines: 16})
