@@ -45,6 +45,7 @@ func TestOldTokenInFullHistory(t *testing.T) {
 			byToken := make(map[string]string)
 			for _, a := range page.Answers {
 				byToken[a.Node] = a.Label
+				assert.Equal(t, a.Label != "not concerned", a.Mark == MarkShown, a.Node)
 			}
 			return byToken
 		}

@@ -31,7 +31,7 @@ type appWorld struct {
 	refuses atomic.Bool // FCM answers that Apple does not know the token
 
 	isExtended atomic.Bool  // according to the latest advice
-	extensions atomic.Int32 // how often isExtended has become true
+	extensions atomic.Int32 // advices to extend a session
 }
 
 func bothWithApp(t *testing.T, body func(w *appWorld)) {
@@ -70,11 +70,12 @@ func (w *appWorld) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusBadRequest, Body: io.NopCloser(answer)}, nil
 }
 
-// ResumeTimeout ignores a repeated advice. An owner sends one again if the
-// session's node is slow to confirm it.
+// ResumeTimeout ignores a cluster's repeated advice. An owner sends one again
+// if the session's node is slow to confirm it.
 func (w *appWorld) ResumeTimeout(_ push.SessionID, timeout time.Duration, _ push.Reason) {
 	wasExtended := w.isExtended.Swap(timeout > 0)
-	if timeout > 0 && !wasExtended {
+	isRepeated := wasExtended && w.nats != nil
+	if timeout > 0 && !isRepeated {
 		w.extensions.Add(1)
 	}
 }

@@ -74,13 +74,14 @@ func (p pair) Hooks() []push.HookStatus       { return append(p.Node.Hooks(), p.
 // Waiting asks the owner again if it may have given up. Its empty result would
 // otherwise say that everything is sent.
 func (p pair) Waiting() []push.AccountStatus {
-	for {
+	for range time.Minute / timing.Waiting {
 		began := time.Now()
 		all := p.owner.Waiting()
 		if time.Since(began) < timing.Waiting {
 			return all
 		}
 	}
+	panic("the owner has not answered for a minute")
 }
 
 func (p pair) Close(ctx context.Context) error {
