@@ -14,7 +14,7 @@ import (
 //	2 declines a call that is pushed twice     repeats none that probably rang
 //	3 ignores an end in a carbon copy          pushes her <reject/>
 //	4 needs the caller in an end (Siskin)      pushes her second stanza too
-//	5 sends <reject/> for a pushed end         pushes no answer after a login
+//	5 sends <reject/> for a pushed end         drops her answer at a login
 //	6 also hangs up its own call (Siskin)      skips row 4 if it may be talking
 //	7 reads one stanza in a notification       sends an end without alerts
 //	8 gives up its own call with <reject/>     reads that as <retract/>

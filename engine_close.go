@@ -231,7 +231,7 @@ func (e *UnsentError) Error() string {
 	}
 	if e.noTime {
 		text += "; the context of Close had already ended, " +
-			"so give it a new context at the next stop"
+			"so give Close a new context at the next stop"
 	}
 	return text
 }

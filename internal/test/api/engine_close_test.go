@@ -567,7 +567,7 @@ func TestCloseStoresHistory(t *testing.T) {
 		"accounts, whose phones may ring twice or miss an older notification"
 	const ended = "push: closed with 0 notifications unsent; there was no time to store 1 " +
 		"accounts, whose phones may ring twice or miss an older notification; the context " +
-		"of Close had already ended, so give it a new context at the next stop"
+		"of Close had already ended, so give Close a new context at the next stop"
 	for name, c := range map[string]struct {
 		trouble     double.Hook
 		limit, took time.Duration
