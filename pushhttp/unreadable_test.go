@@ -114,6 +114,33 @@ func TestUnreadableWithoutHistory(t *testing.T) {
 	})
 }
 
+// Without a History, a repair must count even if nobody opens the overview
+// before the next failure of the database.
+func TestUnseenRepair(t *testing.T) {
+	for name, repair := range map[string]push.Event{
+		"enable":  push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone},
+		"removal": push.AccountRemoved{Account: juliet},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var isDown atomic.Bool
+			store := double.NewStore(nil)
+			store.OnList = func(ctx context.Context, _ string) ([]push.Registration, error) {
+				if isDown.Load() {
+					return nil, assert.AnError
+				}
+				hostcall.ReportUnreadable(ctx, hostcall.ErrUnreadable)
+				return nil, nil
+			}
+			s := startWith(t, push.Config{Store: store}).with(Config{})
+			s.storeOffline("m1", juliet, time.Hour)
+			s.raise(repair)
+			time.Sleep(49 * time.Hour)
+			isDown.Store(true)
+			assert.NotContains(t, s.says(""), "Stored devices cannot be read", name)
+		})
+	}
+}
+
 func TestUnreadableAccountsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHistory(HistoryConfig{Lines: 16})
