@@ -11,8 +11,8 @@ import (
 //
 // A stanza beyond the limits of package element ends the stream of the client
 // that has written it. But an answer repeats parts of its request, and a
-// component sends the stanzas of many users. So such a reply is only replaced
-// by an error, and such a stanza never ends a component's stream.
+// component sends the stanzas of many users. So a reply that is too large is
+// only replaced by an error, and a large stanza ends no component's stream.
 
 const (
 	// maxRepeated limits the parts of a stanza that an answer can repeat, in
