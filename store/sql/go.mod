@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270101220805-fe982ca3bd66
+	github.com/xmpp-push/push v0.0.0-20270101231000-49a16449192d
 	mellium.im/xmpp v0.23.0
 	modernc.org/sqlite v1.64.0
 )
