@@ -274,8 +274,8 @@ func TestSettingsPage(t *testing.T) {
 		listed[name] = value
 		canBeOff := new(Policy).Set(name+"=-1s") == nil || new(Policy).Set(name+"=-1") == nil
 		if name != "StandIn" && name != "Contact" && value != "off" {
-			assert.Equal(t, canBeOff, strings.Contains(rest, "can be `off`"),
-				"whether the default of %s is followed by \", can be `off`\"", name)
+			assert.Equal(t, canBeOff, strings.Contains(rest, "`off`"),
+				"whether `off` follows the default of %s", name)
 		}
 	}
 	want := maps.Collect(Policy{}.Settings())

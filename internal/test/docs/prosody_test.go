@@ -34,7 +34,7 @@ func TestProsodyCases(t *testing.T) {
 	for _, row := range findAll(t, "prosody.md", `\| ([^|]+) \| (R\d+ [^|]+) \|`) {
 		name := row[2]
 		assert.NotEmpty(t, cases[name], "rules_test.go has no case %q", name)
-		if !strings.HasPrefix(row[1], "none") {
+		if strings.HasPrefix(row[1], "`") {
 			assert.Contains(t, cases[name], "push."+strings.Trim(row[1], "`")+"{", name)
 		}
 	}

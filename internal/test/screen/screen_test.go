@@ -202,7 +202,7 @@ func TestOracleReadsTheWire(t *testing.T) {
 // compare, so it fails only for a kind without a limit.
 func TestExplore(t *testing.T) {
 	if *stepsFlag == 0 && *randomFlag == 0 {
-		return
+		t.Skip("needs -steps or -random")
 	}
 	r := newReport(t)
 	selected, err := regexp.Compile(*setupFlag)
@@ -222,7 +222,7 @@ func TestExplore(t *testing.T) {
 // TestStory prints the steps and the faults of a story, in the library's log.
 func TestStory(t *testing.T) {
 	if *storyFlag == "" {
-		return
+		t.Skip("needs -story")
 	}
 	log := slog.NewTextHandler(os.Stdout, &slog.HandlerOptions{Level: slog.LevelDebug})
 	res := player{log: log}.play(t, parse(*storyFlag))
