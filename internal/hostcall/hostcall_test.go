@@ -71,6 +71,25 @@ func TestAsk(t *testing.T) {
 	}
 }
 
+// A hook that queries a database returns when its context ends.
+func TestTimeoutOfHookIsCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := Func{Name: "Host.Func", Line: line.Line{Slots: Slots}, MaxHanging: 2}
+		for _, needs := range []time.Duration{time.Second / 2, time.Minute} {
+			query := func(ctx context.Context) (int, error) {
+				select {
+				case <-time.After(needs):
+				case <-ctx.Done():
+				}
+				return 0, ctx.Err()
+			}
+			_, _ = Ask(t.Context(), &f, "juliet", time.Second, query)
+		}
+		st, _ := f.Status()
+		assert.Equal(t, Status{Hook: "Host.Func", Overruns: 1}, st)
+	})
+}
+
 // faultyError is an error whose named method calls fault.
 type faultyError struct {
 	method string
