@@ -447,6 +447,10 @@ func TestEncryptedPayloadSize(t *testing.T) {
 				assert.Greater(t, len(message), min(2048, (limit-64)*3/4-100)-1,
 					"the text was cut more than necessary")
 			}
+			if name == "escapes" {
+				assert.InDelta(t, limit, len(iq.Notification.Encrypted.Text)+64, 8,
+					"the markup was cut more than necessary")
+			}
 		}
 		st := stanzaOf(t,
 			`<message from='romeo@example.net/orchard' type='groupchat'><body>x</body></message>`)
