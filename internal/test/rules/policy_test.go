@@ -68,7 +68,7 @@ func TestPolicyChangesRecorded(t *testing.T) {
 		require.NoError(t, err)
 		defer recorder.Close()
 		s := newEngineServer(t, text, recorder.Observer())
-		random := rand.New(rand.NewPCG(1, uint64(len(text))))
+		random := rand.New(rand.NewPCG(1, seedOf(text)))
 		s.beforeEvent = func() error {
 			p := s.policy
 			for range random.IntN(8) {

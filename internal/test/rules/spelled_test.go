@@ -1,7 +1,6 @@
 package rules
 
 import (
-	"hash/crc32"
 	"math/rand/v2"
 	"strings"
 	"testing"
@@ -27,9 +26,8 @@ func TestRulesUnnormalizedAddresses(t *testing.T) {
 		t.Skip("TestRules writes the scenarios that this test reads")
 	}
 	eachScenario(t, func(t *testing.T, text string) {
-		seed := uint64(crc32.ChecksumIEEE([]byte(text)))
 		want := play(t, text, nil)
-		got := play(t, text, &speller{rand.New(rand.NewPCG(seed, 1))}, decideAgain)
+		got := play(t, text, &speller{rand.New(rand.NewPCG(seedOf(text), 1))}, decideAgain)
 		compare(t, strings.Split(want, "\n"), strings.Split(got, "\n"))
 	})
 }
