@@ -46,9 +46,9 @@ func main() {
 	proxy := flag.String("proxy", "", "make a module proxy in this `folder`")
 	tag := flag.Bool("tag", false, "make the release's commit and its tags")
 	commits := flag.Bool("require", false,
-		"commit go.mod files that require the other modules as they are committed")
-	step := flag.Bool("step", false, "with -require: one commit at most")
-	asPushed := flag.Bool("pushed", false, "run a command for which what is committed is pushed")
+		"let the modules require each other's latest code, and commit their go.mod files")
+	step := flag.Bool("step", false, "with -require, make at most one commit")
+	asPushed := flag.Bool("pushed", false, "run a command as if the current commit were pushed")
 	flag.Parse()
 	var err error
 	switch {
@@ -144,7 +144,7 @@ func checkReady(version string) error {
 	}
 	for t := range strings.FieldsSeq(tags) {
 		if semver.Compare(t, version) >= 0 {
-			errs = append(errs, fmt.Errorf("%s is there already, and not older", t))
+			errs = append(errs, fmt.Errorf("%s is not newer than the tag %s", version, t))
 		}
 	}
 	return errors.Join(errs...)
@@ -225,7 +225,7 @@ func modules(tree string) ([]*mod, error) {
 			}
 		}
 		if len(sorted) == before {
-			return nil, errors.New("modules require each other in a circle")
+			return nil, errors.New("the requirements of the modules form a cycle")
 		}
 	}
 	return sorted, nil
@@ -249,7 +249,7 @@ func (m *mod) release(proxy, version string, ms []*mod) error {
 	}
 	m.file.Cleanup()
 	if len(m.file.Replace) > 0 {
-		return fmt.Errorf("go.mod replaces %s, which an outsider's build would not",
+		return fmt.Errorf("go.mod replaces %s, but the builds of users ignore replace lines",
 			m.file.Replace[0].Old.Path)
 	}
 	b, err := m.file.Format()

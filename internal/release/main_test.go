@@ -102,5 +102,5 @@ func TestTag(t *testing.T) {
 	branch, err := git("show", "HEAD:store/sql/go.mod")
 	assert.NoError(t, err)
 	assert.NotContains(t, branch, version, "run changed store/sql/go.mod on the branch")
-	assert.ErrorContains(t, run("", true, version), "there already")
+	assert.ErrorContains(t, run("", true, version), "is not newer")
 }

@@ -38,3 +38,43 @@ func TestWorkspaceSums(t *testing.T) {
 	assert.NoError(t, err)
 	assert.Contains(t, string(sums), unused, "go.work.sum")
 }
+
+// TestUnchanged checks which new lines in a module make the modules that
+// require it out of date.
+func TestUnchanged(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts git many times")
+	}
+	t.Chdir(t.TempDir())
+	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
+	do := func(args ...string) {
+		_, err := git(args...)
+		require.NoError(t, err)
+	}
+	files := map[string]string{"go.mod": "\n", "go.sum": "\n", "a.go": "\n", "a_test.go": "\n"}
+	commit := func() {
+		for name, text := range files {
+			require.NoError(t, os.WriteFile(name, []byte(text), 0o644))
+		}
+		do("add", ".")
+		do("-c", "user.name=A", "-c", "user.email=a@example.com", "commit", "-m", "change")
+	}
+	do("init")
+	commit()
+	m := &mod{folder: "."}
+	for _, c := range []struct {
+		file, line string
+		want       bool
+	}{
+		{"go.mod", "require " + address + " v0.1.0", true},
+		{"go.mod", "\t" + address + "/store/sql v0.1.0", true},
+		{"go.sum", address + " v0.1.0/go.mod h1:x", true},
+		{"a_test.go", "package a", true},
+		{"go.mod", "require example.com/other v0.1.0", false},
+		{"a.go", "package a", false},
+	} {
+		files[c.file] += c.line + "\n"
+		commit()
+		assert.Equal(t, c.want, m.unchanged("HEAD~", nil), "%s: %s", c.file, c.line)
+	}
+}
