@@ -97,7 +97,7 @@ func TestAloneNotifiesOnce(t *testing.T) {
 	require.True(t, alone.reportOldest(t.Context()))
 	alone.closeEngine()
 	handle(t, n, enable(juliet)) // waits for the owner
-	isDone := func() bool { return len(n.Waiting()) == 0 }
+	isDone := func() bool { return len(waitingAccounts(t, n)) == 0 }
 	require.Eventually(t, isDone, time.Minute, 10*time.Millisecond)
 	assert.Len(t, svc.Published(), 1)
 }
@@ -193,7 +193,7 @@ func TestChatIsReadWhileAlone(t *testing.T) {
 			}
 			alone.closeEngine()
 			handle(t, n, enable(juliet)) // waits for the owner
-			isDone := func() bool { return len(n.Waiting()) == 0 }
+			isDone := func() bool { return len(waitingAccounts(t, n)) == 0 }
 			require.Eventually(t, isDone, time.Minute, 10*time.Millisecond)
 			assert.Len(t, svc.Published(), c.alerts)
 		})

@@ -137,7 +137,7 @@ func TestSeveralNodes(t *testing.T) {
 	handle(t, c, push.PushDisable{Session: session(""), Key: push.Key{Service: "other.example"}})
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		for _, n := range nodes {
-			assert.Empty(c, n.Waiting())
+			assert.Empty(c, waitingAccounts(t, n))
 		}
 	}, time.Minute, 10*time.Millisecond)
 	assert.Len(t, svc.Published(), 2)

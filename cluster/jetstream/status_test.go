@@ -67,7 +67,7 @@ func TestWaitingAfterTakeover(t *testing.T) {
 
 	svc.SetReply(nil)
 	require.Eventually(t, func() bool {
-		return svc.Accepted(juliet) == 1 && len(b.Waiting()) == 0
+		return svc.Accepted(juliet) == 1 && len(waitingAccounts(t, b)) == 0
 	}, time.Minute, time.Millisecond)
 }
 

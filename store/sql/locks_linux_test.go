@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestSecondOpenKeepsLocks opens a database twice in one process. If the second
@@ -34,7 +36,7 @@ func countLocks(t *testing.T, file string) (n int) {
 	require.NoError(t, syscall.Stat(file, &stat))
 	descriptors, err := os.ReadDir("/proc/self/fdinfo")
 	if err != nil {
-		t.Skip(err)
+		testenv.Missing(t, "needs /proc: %v", err)
 	}
 	for _, fd := range descriptors {
 		info, err := os.ReadFile("/proc/self/fdinfo/" + fd.Name())

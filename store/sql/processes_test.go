@@ -98,10 +98,11 @@ func init() {
 	roles["compete"] = func() {
 		_, s := roleDatabase()
 		number := os.Getenv("PUSH_TEST_NUMBER")
+		rng := rand.New(rand.NewPCG(uint64(number[0]), 0)) // each process has its own times
 		untilClosed()
 		for i := range competes {
 			r := registration(account(i%2), fmt.Sprint(number, "-", i),
-				time.Duration(rand.IntN(1e6)))
+				time.Duration(rng.IntN(1e6)))
 			before, err := s.Enable(ctx, r, sharedLimit)
 			if err != nil {
 				log.Fatal(err)
@@ -213,9 +214,10 @@ func TestKill(t *testing.T) {
 		}
 		d.open(t, nil)
 		answered, unanswered := 0, 0
+		rng := testenv.Rand()
 		for round := range kills {
 			number := strconv.Itoa(round)
-			last, kill := 0, 1+rand.IntN(10)
+			last, kill := 0, 1+rng.IntN(10)
 			env := []string{"PUSH_TEST_NUMBER=" + number}
 			if round%4 == 0 {
 				env, kill = append(env, "PUSH_TEST_DIE="+strconv.Itoa(kill)), -1
@@ -228,8 +230,8 @@ func TestKill(t *testing.T) {
 				}
 				if last == kill {
 					// Kill the process at a random moment.
-					for begin, wait := time.Now(),
-						rand.N(time.Millisecond); time.Since(begin) < wait; {
+					wait := time.Duration(rng.IntN(1000)) * time.Microsecond
+					for begin := time.Now(); time.Since(begin) < wait; {
 						runtime.Gosched()
 					}
 					_ = p.Process.Kill()

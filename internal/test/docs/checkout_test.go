@@ -7,13 +7,15 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // Git for Windows sets core.autocrlf by default.
 func TestCheckoutKeepsLineEnds(t *testing.T) {
 	const file = "HEAD:rules.go"
 	if err := exec.Command("git", "cat-file", "-e", file).Run(); err != nil {
-		t.Skip("this is not a clone:", err)
+		testenv.Missing(t, "needs git and a clone: %v", err)
 	}
 	for _, path := range []string{"README.md", ".ci/run", "trace/testdata/a/b.jsonl"} {
 		checkout := exec.Command("git", "-C", "..", "-c", "core.autocrlf=true",

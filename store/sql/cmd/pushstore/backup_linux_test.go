@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestBackupOnFullDisk has room for two and a half backups. The third must
@@ -33,7 +34,7 @@ func TestBackupOnFullDisk(t *testing.T) {
 	disk := t.TempDir()
 	size := fmt.Sprint("size=", info.Size()*5/2)
 	if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, size); err != nil {
-		t.Skip("only root can mount a file system: ", err)
+		testenv.Missing(t, "only root can mount a file system: %v", err)
 	}
 	t.Cleanup(func() { assert.NoError(t, syscall.Unmount(disk, 0)) })
 
