@@ -19,7 +19,7 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// This file tests what package pushhost does with the errors of a node.
+// This file tests package pushhost with the nodes of a cluster.
 
 // hostOf returns a Host that passes its events to e.
 func hostOf(t *testing.T, e pushhost.Engine) *pushhost.Host {
@@ -28,6 +28,58 @@ func hostOf(t *testing.T, e pushhost.Engine) *pushhost.Host {
 	})
 	require.NoError(t, err)
 	return host
+}
+
+// Snikket for iOS mutes a room on one node, and sends its next list to another.
+// That room stays silent and a new one notifies, also after all nodes have
+// stopped.
+func TestSnikketRooms(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	broker := restrictedNATS(t, nil)
+	svc := new(double.Publisher)
+	startNode := func(name string) *pushhost.Host {
+		return hostOf(t, join(t, dial(t, broker), name, svc, func(c *Config) { c.Wait = true }))
+	}
+	listFamily := func(host *pushhost.Host, joined string) {
+		s := host.Open(pushhost.Client{JID: juliet + "/phone"})
+		s.ToClient(pushhost.XML(`<presence from="` + joined + `@rooms.example.net/Jule">` +
+			`<x xmlns="http://jabber.org/protocol/muc#user"><status code="110"/></x></presence>`))
+		answer := s.FromClient(pushhost.XML(`<iq type="set" id="1">` +
+			`<enable xmlns="urn:xmpp:push:0" jid="push-ios.snikket.net" node="phone">` +
+			`<groupchat xmlns="tigase:push:filter:groupchat:0">` +
+			`<room jid="family@rooms.example.net" allow="always"/></groupchat></enable></iq>`))
+		require.NoError(t, answer.Err)
+		s.Close()
+		require.NoError(t, host.Wait(t.Context(), juliet))
+	}
+	checkRooms := func(host *pushhost.Host, id string) {
+		for room, want := range map[string]bool{"family": true, "muted": false, "new": true} {
+			line := push.Stanza{
+				ID: room + id, From: room + "@rooms.example.net/nurse", To: juliet,
+				Type: push.MessageGroupchat, Class: push.ClassImportant,
+			}
+			d, err := host.Handle(t.Context(), push.RoomMessage{Account: juliet, Stanza: line})
+			require.NoError(t, err)
+			require.Len(t, d.Verdicts, 1)
+			assert.Equal(t, want, d.Verdicts[0].Notify, "%s: %s", line.ID, d.Verdicts[0].Reason)
+		}
+	}
+
+	a := startNode("a")
+	b := startNode("b")
+	listFamily(a, "muted")
+	listFamily(b, "family")
+	checkRooms(a, "1")
+	checkRooms(b, "2")
+	require.NoError(t, a.Close(t.Context()))
+	require.NoError(t, b.Close(t.Context()))
+
+	c := startNode("c")
+	defer c.Close(t.Context())
+	checkRooms(c, "3")
+	isPublished := func() bool { return svc.Accepted(juliet) >= 6 }
+	assert.Eventually(t, isPublished, time.Minute, 10*time.Millisecond)
 }
 
 // TestLongOutage stops two of three NATS servers for longer than a node and

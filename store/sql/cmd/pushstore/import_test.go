@@ -23,6 +23,7 @@ import (
 	"github.com/xmpp-push/push/internal/test/testenv"
 	sqlstore "github.com/xmpp-push/push/store/sql"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
+	"github.com/xmpp-push/push/wishes"
 )
 
 const (
@@ -565,4 +566,33 @@ func benchmarkBulk(b *testing.B, database string) {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	b.ReportMetric(float64(m.Sys>>20), "MB")
+}
+
+// An import translates the list of Snikket for iOS. It must still recognise the
+// list, even if an earlier version has stored it as the app sent it.
+func TestImportSnikketListAgain(t *testing.T) {
+	const room = "family@rooms.example.net"
+	database := filepath.Join(t.TempDir(), "push.db")
+	t.Setenv("PUSH_DATABASE", database)
+	_, err := store(t, database).Enable(t.Context(), push.Registration{
+		Account: juliet,
+		Key:     push.Key{Service: "push-ios.snikket.net", Node: "earlier"},
+		Enabled: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC),
+		Wishes: &wishes.Wishes{
+			Groupchat: true, Rooms: []wishes.Room{{Room: room, Allow: wishes.RoomAlways}},
+		},
+	}, 10)
+	require.NoError(t, err)
+	row := func(node, rooms string) string {
+		return juliet + ",push-ios.snikket.net," + node + ",2026-01-01T00:00:00Z," +
+			"<groupchat xmlns='tigase:push:filter:groupchat:0'>" + rooms + "</groupchat>\n"
+	}
+	const listed = "<room jid='" + room + "' allow='always'/>"
+	file := write(t, filepath.Join(t.TempDir(), "devices.csv"),
+		"account,service,node,enabled,options\n"+
+			row("earlier", listed)+row("new", listed)+row("empty", ""))
+
+	assert.Contains(t, must(t, "import", file), "1 already stored")
+	must(t, "import", "-write", file)
+	assert.Contains(t, must(t, "import", file), "3 already stored")
 }
