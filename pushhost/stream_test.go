@@ -312,3 +312,36 @@ func TestStoredRequestAlertsOnce(t *testing.T) {
 		})
 	}
 }
+
+func TestToClientIgnoresNilAnswer(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		s.ToClient(s.FromClient(el(`<presence/>`)))
+		w.wantExactCount(s, 0)
+	})
+}
+
+func TestNilAnswerNotifiesNobody(t *testing.T) {
+	withoutStrict(t, func(w *world) {
+		var answer *push.Answer
+		s := w.phone("phone")
+		require.Nil(w, s.FromClient(answer))
+		w.continuePhone(s.Move(), 0, answer).Close()
+		w.Message(juliet, "1", answer)
+		w.Offline(juliet, answer)
+		w.want()
+	})
+}
+
+func TestErrorForInvalidJIDNamesOpen(t *testing.T) {
+	for _, jid := range []string{"", "@example.com/phone"} {
+		withoutStrict(t, func(w *world) {
+			s := w.Open(pushhost.Client{JID: jid})
+			answer := s.FromClient(enable("phone"))
+			require.NotNil(w, answer.Refusal)
+			require.ErrorIs(w, answer.Err, push.ErrEvent)
+			require.ErrorContains(w, answer.Err, `Host.Open has the JID "`+jid+`"`)
+			require.NotContains(w, w.log.String(), "ParseRequest")
+		})
+	}
+}
