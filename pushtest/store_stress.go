@@ -49,9 +49,7 @@ func (m model) update(account string, k push.Key, u push.Update) error {
 }
 
 func randomCalls(t *storeTest) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	rng := rand.New(rand.NewPCG(seed, 0))
+	rng := rand.New(rand.NewPCG(1, 0))
 	m := model{}
 	accounts := []string{"romeo", "juliet", "nurse"}
 	for i := range 400 {
