@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"fmt"
 	"log"
 	"os"
 	"slices"
@@ -24,7 +23,7 @@ import (
 )
 
 // This file tests the server of events.md. It also contains the other code that
-// events.md and README.md show.
+// events.md shows.
 
 const (
 	juliet  = "juliet@example.com"
@@ -322,36 +321,4 @@ func TestScenarios(t *testing.T) {
 			})
 		})
 	}
-}
-
-func Example_readme() {
-	ctx := context.Background()
-	accept := push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })
-	engine, err := push.New(push.Config{Host: "example.com", Publisher: accept})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer engine.Close(ctx)
-	s := &server{engine: engine}
-	for _, device := range []string{"phone", "tablet"} {
-		id := push.SessionID{Account: juliet, ID: device}
-		s.raise(ctx, push.SessionOpen{Session: id})
-		key := push.Key{Service: "push.example.net", Node: device}
-		s.raise(ctx, push.PushEnable{Session: id, Key: key})
-	}
-	s.raise(ctx, push.SessionClose{Session: push.SessionID{Account: juliet, ID: "phone"}})
-	message := parse("1", "", "", []byte(message))
-
-	// Juliet's phone has logged out. Her tablet is connected.
-	event := push.ArchiveAdded{Account: "juliet@example.com", Stanza: message}
-	decision, err := engine.Handle(ctx, event)
-	if err != nil {
-		log.Fatal(err)
-	}
-	for _, v := range decision.Verdicts {
-		fmt.Printf("notify %s: %v (%s)\n", v.Node, v.Notify, v.Reason.Sentence())
-	}
-	// Output:
-	// notify phone: true (message archived and device has no session)
-	// notify tablet: false (session active)
 }
