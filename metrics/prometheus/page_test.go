@@ -85,7 +85,7 @@ func TestDisabledCounterStartsAtZero(t *testing.T) {
 	m := New(Config{})
 	require.NoError(t,
 		testutil.CollectAndCompare(
-			m.changes, strings.NewReader(`# HELP push_registration_changes_total Changes of devices; disabled: gets no notifications.
+			m.changes, strings.NewReader(`# HELP push_registration_changes_total Changes to the registrations of devices. A disabled device gets no notifications.
 # TYPE push_registration_changes_total counter
 push_registration_changes_total{change="disabled",reason="errors"} 0
 `)))
