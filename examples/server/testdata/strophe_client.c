@@ -20,7 +20,7 @@ static void say(const char *what, const char *text)
     fflush(stdout);
 }
 
-/* The library does not say whether it resumed; what it received does. */
+/* The library does not report a resumption, so look for one in its log. */
 static void watch(void *data, xmpp_log_level_t level, const char *area, const char *msg)
 {
     (void)data;
