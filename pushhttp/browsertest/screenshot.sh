@@ -1,5 +1,6 @@
 #!/bin/sh
-# Makes the picture of pushhttp/README.md anew. It needs chromium and, to make it small, pngquant or nothing.
+# Takes the screenshot for pushhttp/README.md. The script needs Chromium. If
+# pngquant is installed, the script uses it to make the file smaller.
 set -eu
 cd "$(dirname "$0")"
 dir=$(mktemp -d)
