@@ -145,12 +145,12 @@ func (f failure) sentence() sentence {
 	}
 	switch f.fault {
 	case faultSilent:
-		return phrase("The last notification got no answer%v.%v "+
-			"If this server had an error of its own, its log shows it.",
-			inBrackets(conditionOf(f.error)), quote(f.said))
+		return phrase("The last notification got no answer%v.%v%v",
+			inBrackets(conditionOf(f.error)), quote(f.said),
+			asAdvice("If this server had an error of its own, its log shows it."))
 	case faultStray:
-		return phrase("The last reply came from another address, and was ignored. "+
-			"Tell the service’s operator.%v", quote(f.said))
+		return phrase("The last reply came from another address, and was ignored.%v%v",
+			asAdvice("Tell the service’s operator."), quote(f.said))
 	case faultUnreached:
 		return phrase("This server could not reach the service%v.%v",
 			inBrackets(conditionOf(f.error)), quote(f.said))

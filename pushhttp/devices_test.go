@@ -1,0 +1,59 @@
+package pushhttp
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// The user's page says that alerts are held back only if they are.
+func TestDoNotDisturbDependsOnApp(t *testing.T) {
+	for _, c := range []struct {
+		service    string
+		allDevices bool
+		isHeld     bool
+	}{
+		{service: appServer, isHeld: true},
+		{service: "p2.siacs.eu"},
+		{service: "p2.siacs.eu", allDevices: true, isHeld: true},
+	} {
+		policy := push.Policy{DoNotDisturbAllDevices: c.allDevices}
+		onStage(t, push.Config{Policy: policy}, func(s *stage) {
+			id := push.SessionID{Account: juliet, ID: "s1"}
+			s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"},
+				push.PushEnable{Session: id, Key: push.Key{Service: c.service, Node: "phone"}},
+				push.SessionPresence{Session: id, DoNotDisturb: true},
+				push.HibernationStart{Session: id},
+				push.StanzaQueued{Session: id, Stanza: chat("m1", juliet)})
+			time.Sleep(time.Hour)
+			page := s.says(userPage)
+			assert.Equal(t, c.isHeld, !strings.Contains(page, "alert accepted"), c)
+			assert.Equal(t, c.isHeld, strings.Contains(page, "holds back all"), c)
+		})
+	}
+}
+
+// The rooms that the user has left do not hide those that notify.
+func TestRoomsOfSnikket(t *testing.T) {
+	w := new(wishes.Wishes)
+	for i := range maxAsked {
+		room := fmt.Sprintf("left%x@example.net", i)
+		w.Rooms = append(w.Rooms, wishes.Room{Room: room, Allow: wishes.RoomNever})
+	}
+	w.Rooms = append(w.Rooms, wishes.Room{Room: "open@example.net", Allow: wishes.RoomAlways})
+	onStage(t, push.Config{}, func(s *stage) {
+		s.raise(push.PushEnable{
+			Session: push.SessionID{Account: juliet},
+			Key:     push.Key{Service: "push-ios.snikket.net", Node: "phone"},
+			Wishes:  w,
+		})
+		s.shows(userPage,
+			"messages from new rooms; known rooms: open@example.net, left0@example.net (never)")
+	})
+}
