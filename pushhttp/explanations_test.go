@@ -124,7 +124,7 @@ func (s *randomStory) compareCauses(row shownRow, a shownAnswer) {
 	failedHere := func(p *seenPublish) bool { return p.Key == a.key() && failed(p) }
 	certain, possible := s.tries(a.key(), row.ID)
 	waited := next != nil && slices.Contains(certain, next) && next.at.Sub(decided) >= long
-	follows := waited && previous != nil
+	follows := waited && previous != nil && !slices.Contains(possible, previous)
 	policy := s.Policy()
 	endsPause := follows && next.at.Sub(previous.at) == policy.MinInterval
 	quietEnd := a.At.Truncate(3 * time.Minute) // the latest end of a quiet minute
