@@ -105,9 +105,10 @@ func (s *scene) advisesOnce(path string) {
 func (s *randomStory) compareCauses(row shownRow, a shownAnswer) {
 	const long = 5 * time.Second
 	arrived := cmp.Or(s.arrivals[row.ID].at, row.At)
+	sent := a.At.Add(-replyTime)
 	var decided time.Time
 	for _, e := range s.events {
-		if slices.Contains(e.wanted[a.key()], row.ID) && e.at.Before(a.At) {
+		if slices.Contains(e.wanted[a.key()], row.ID) && !e.at.After(sent) {
 			decided = e.at
 		}
 	}
