@@ -105,13 +105,7 @@ func (s *scene) advisesOnce(path string) {
 func (s *randomStory) compareCauses(row shownRow, a shownAnswer) {
 	const long = 5 * time.Second
 	arrived := cmp.Or(s.arrivals[row.ID].at, row.At)
-	sent := a.At.Add(-replyTime)
-	var decided time.Time
-	for _, e := range s.events {
-		if slices.Contains(e.wanted[a.key()], row.ID) && !e.at.After(sent) {
-			decided = e.at
-		}
-	}
+	decided := s.lastDecision(a.key(), row.ID, a.At.Add(-replyTime))
 	// previous is the last publish before the decision, and next follows it.
 	var previous, next *seenPublish
 	for _, p := range s.publishes {
@@ -169,6 +163,23 @@ func (s *randomStory) compareCauses(row shownRow, a shownAnswer) {
 			assert.NotRegexp(s.t, cause.words, a.WhyLate, "%s for %s", row.ID, a.Node)
 		}
 	}
+}
+
+// lastDecision returns the time of the latest verdict to notify a device of a
+// message, before the publish that began at the time sent.
+func (w *witness) lastDecision(k push.Key, id string, sent time.Time) (at time.Time) {
+	for _, e := range w.events {
+		// An event can follow the publish while the clock shows the same time.
+		isSentAfter := func(p *seenPublish) bool {
+			hasEvent := len(p.Events) > 0 && slices.Max(p.Events) >= e.number
+			return p.Key == k && p.at.Equal(sent) && e.at.Equal(sent) && hasEvent
+		}
+		precedes := e.at.Before(sent) || slices.ContainsFunc(w.publishes, isSentAfter)
+		if precedes && slices.Contains(e.wanted[k], id) {
+			at = e.at
+		}
+	}
+	return at
 }
 
 // allPublishes returns the publishes from before and after the restart.
