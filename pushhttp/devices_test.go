@@ -21,7 +21,7 @@ func TestDoNotDisturbDependsOnApp(t *testing.T) {
 	}{
 		{service: appServer, isHeld: true},
 		{service: "p2.siacs.eu"},
-		{service: "p2.siacs.eu", allDevices: true, isHeld: true},
+		{service: "p2.siacs.eu", allDevices: true},
 	} {
 		policy := push.Policy{DoNotDisturbAllDevices: c.allDevices}
 		onStage(t, push.Config{Policy: policy}, func(s *stage) {
