@@ -53,7 +53,7 @@ func TestRunbookCuresLostKey(t *testing.T) {
 	})
 }
 
-// Without the key, the inspector cannot know that nothing was waiting.
+// Without the key, the inspector must not say that nothing was waiting.
 func TestOverviewWithLostKey(t *testing.T) {
 	s, _ := loseKey(t, newSQLite(t))
 	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
@@ -74,5 +74,5 @@ func TestOverviewWithLostKey(t *testing.T) {
 	require.NoError(t, err)
 	w := httptest.NewRecorder()
 	pages.ServeHTTP(w, httptest.NewRequest("GET", "http://localhost/", nil))
-	assert.Contains(t, w.Body.String(), "It read no waiting notifications")
+	assert.Contains(t, w.Body.String(), "for 1 user could not be read")
 }
