@@ -76,3 +76,21 @@ func TestOverviewWithLostKey(t *testing.T) {
 	pages.ServeHTTP(w, httptest.NewRequest("GET", "http://localhost/", nil))
 	assert.Contains(t, w.Body.String(), "for 1 user could not be read")
 }
+
+// Domains that share a database can have different keys.
+func TestKeyOfOtherDomainIsNotLost(t *testing.T) {
+	d := newSQLite(t)
+	start := func(host, key string) (*push.Engine, *sqlstore.Store) {
+		ignore := func(*sqlstore.CorruptError) {}
+		s := d.open(t, &sqlstore.Options{Keys: keyring(key, key), Corrupt: ignore})
+		e, err := push.New(push.Config{Host: host, Store: s, Publisher: new(double.Publisher)})
+		require.NoError(t, err)
+		t.Cleanup(func() { e.Close(ctx) })
+		return e, s
+	}
+	_, other := start("example.net", "k1")
+	require.NoError(t, other.Keep(ctx, "romeo@example.net", []byte("waiting")))
+	e, _ := start("example.com", "k2")
+	require.Eventually(t, func() bool { return e.Resumed().Done }, time.Minute, time.Millisecond)
+	assert.Zero(t, e.Resumed().Lost)
+}
