@@ -15,9 +15,10 @@ import (
 // cleared, so a room that the app joins later notifies.
 //
 // Limits: A muted or left room notifies if the server has never seen the app
-// omit it, as after an import or with a new token. If the left rooms no longer
-// fit into a list, they are forgotten, and notify too. A room that the user has
-// left and joins again is silent until the app sends its next list.
+// omit it, as after an import or a new registration. The app also sends no list
+// that equals its previous one, so it can join and mute a room unseen. If the
+// left rooms no longer fit into a list, they are forgotten, and notify too. A
+// room that the user has left and joins again is silent until the next list.
 
 // AllowNewRooms returns the translation of the options w, which an app has sent
 // for a push service. known contains the rooms that are not new to the app.
