@@ -166,6 +166,9 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	if j.failed {
 		p.recordFailure(reply, now)
 	}
+	if j.serviceBlocks {
+		p.throttle.recordServiceBlock()
+	}
 	res := Result{Outcome: j.outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
 	p.recordCallReply(reply)
 	r.dropRungCalls(e)
