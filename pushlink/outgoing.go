@@ -391,6 +391,20 @@ func (p *peer) recordAttempt(err error) {
 	p.retryAt = time.Now().Add(p.backoff)
 }
 
+// shortenBackoff cuts the backoff of a domain to minBackoff, because a phone
+// call cannot wait longer. It returns the time that is left.
+func (l *Link) shortenBackoff(domain string) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := l.peers[domain]
+	if p == nil || p.backoff == 0 {
+		return 0
+	}
+	p.retryAt = p.retryAt.Add(minBackoff - p.backoff)
+	p.backoff = minBackoff
+	return time.Until(p.retryAt)
+}
+
 // addPeer adds a peer for an account. If there are too many, it removes another
 // one. l.mu must be held.
 func (l *Link) addPeer(domain, account string) *peer {

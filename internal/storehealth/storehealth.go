@@ -132,5 +132,11 @@ func (b *Backoff) ShortenPause(now time.Time) {
 // EndPause ends the pause, but remembers the failures.
 func (b *Backoff) EndPause() { b.RetryAt = time.Time{} }
 
+// Hurry ends the pause, and makes the next ones short again.
+func (b *Backoff) Hurry() {
+	b.EndPause()
+	b.Failures = min(b.Failures, 1)
+}
+
 // Reset ends the pause, and forgets the failures.
 func (b *Backoff) Reset() { *b = Backoff{} }
