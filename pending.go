@@ -317,6 +317,7 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 		n.TellZero = n.TellZero || b.updatesCount
 		n.Events = b.appendEvents(n.Events)
 	}
+	n.mayCountTooFew = !a.remembersLong(n.Since)
 	if !slices.IsSorted(n.Events) {
 		sortUnique(&n.Events)
 	}
