@@ -1,4 +1,4 @@
-# Runs the README's two commands, and the checks that need no other servers.
+# Runs the README's two commands, and some checks that need no other servers.
 # .ci/run has all checks.
 name: test
 
@@ -26,6 +26,23 @@ jobs:
           cache-dependency-path: "**/go.sum"
       - run: go run ./examples/server -demo -once
       - run: go test -short work
+
+  stage:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [api, hosts, stored, short-race]
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # for the promised commits
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - run: .ci/run ${{ matrix.stage }}
 
   lint:
     runs-on: ubuntu-latest
