@@ -261,6 +261,16 @@ func TestEverySetting(t *testing.T) {
 	assert.Equal(t, want, got)
 }
 
+// TestEveryDefault checks that no setting takes the word "default" as its
+// value, also one that is added later.
+func TestEveryDefault(t *testing.T) {
+	for name := range (Policy{}).Settings() {
+		var p Policy
+		require.NoError(t, p.Set(name+"=default"))
+		assert.Zero(t, p, `let Policy.set in policy_parse.go handle "default" for %s`, name)
+	}
+}
+
 // TestSettingsPage compares the settings in docs/operators.md with the code.
 func TestSettingsPage(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/operators.md")

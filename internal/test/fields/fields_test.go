@@ -38,6 +38,7 @@ Offer         Offer.Features
 Reply         trace:Writer.Reply
 Reply         trace:readPublish
 batch         batch.merge session noRetry
+rareState     registration.pruneRare countFrom
 
 Field         Field.equal
 Registration  Registration.sameRequest Account Key Enabled Health
