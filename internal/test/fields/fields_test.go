@@ -45,6 +45,8 @@ Registration  Registration.sameRequest Account Key Enabled Health
 Key           Key.Compare
 Registration  registration.stored
 Registration  registration.setStored Account Key
+Registration  Account.newRegistration Health
+Registration  store/sql:record.values Key
 Registration  trace:Reader.account
 Registration  trace:Writer.Account
 SessionStatus Account.Status
