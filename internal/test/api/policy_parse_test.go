@@ -283,7 +283,8 @@ func TestSettingsPage(t *testing.T) {
 		name, value, rest := m[1], m[2], m[3]
 		listed[name] = value
 		canBeOff := new(Policy).Set(name+"=-1s") == nil || new(Policy).Set(name+"=-1") == nil
-		if name != "StandIn" && name != "Contact" && value != "off" {
+		takesAnyText := new(Policy).Set(name+"=any@text") == nil
+		if !takesAnyText && value != "off" {
 			assert.Equal(t, canBeOff, strings.Contains(rest, "`off`"),
 				"whether `off` follows the default of %s", name)
 		}
