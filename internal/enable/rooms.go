@@ -14,7 +14,7 @@ import (
 // as the app has sent it, and choir with RoomNever. Wishes.Groupchat is
 // cleared, so a room that the app joins later notifies.
 //
-// Limits: A muted or left room notifies if the server has never seen the app
+// Limit: A muted or left room notifies if the server has never seen the app
 // omit it, as after an import or a new registration. The app also sends no list
 // that equals its previous one, so it can join and mute a room unseen. If the
 // left rooms no longer fit into a list, they are forgotten, and notify too. A
