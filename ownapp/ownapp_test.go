@@ -133,3 +133,17 @@ func TestSpoiledBodyIsLogged(t *testing.T) {
 		assert.False(t, w.isDisabled())
 	}, func(s *setup) { s.own.Edit = spoil })
 }
+
+func TestNewMessageAfterOutage(t *testing.T) {
+	for _, device := range []push.Key{iPhone, tablet} {
+		with(t, device, func(t *testing.T, w *world) {
+			w.answerAll(down)
+			w.receive(romeo, textHi)
+			w.expect(6 * time.Hour)
+			w.answerAll(accepted)
+			w.receive(nurse, textHi)
+			w.expect(3*time.Minute,
+				device.Node+" text romeo@example.net", device.Node+" text nurse@example.net")
+		})
+	}
+}

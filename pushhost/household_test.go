@@ -45,14 +45,20 @@ func inHousehold(t *testing.T, cfg push.Config, request string, test func(h *hou
 
 // from archives and delivers a contact's message.
 func (h *household) from(name, id, content string) pushhost.XML {
+	m := h.toPhone(name, id, content)
+	h.desk.get(m)
+	h.desk.ackAll()
+	synctest.Wait()
+	return m
+}
+
+// toPhone is like from, but leaves out the desktop.
+func (h *household) toPhone(name, id, content string) pushhost.XML {
 	m := el(`<message type="chat" from="%s@example.net/a" to=%q id=%q>%s</message>`,
 		name, juliet, id, content)
 	m = pushhost.AddStanzaID(m, juliet, "a"+id)
 	h.Message(juliet, "a"+id, m)
 	h.phone.get(m)
-	h.desk.get(m)
-	h.desk.ackAll()
-	synctest.Wait()
 	return m
 }
 

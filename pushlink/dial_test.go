@@ -312,6 +312,29 @@ func TestBackoff(t *testing.T) {
 	})
 }
 
+// A phone call does not wait for a long backoff, but calls cause at most one
+// attempt a second.
+func TestCallShortensBackoff(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, a := w.home(), w.addHost(service)
+		call := notification(juliet, service)
+		call.Class = push.ClassUrgent
+		began := time.Now()
+		for range 10 {
+			wantFailure(w, publishNote(l, call), "connection refused")
+		}
+		assert.LessOrEqual(w, w.dials(), 1+int(time.Since(began)/minBackoff))
+		for range 30 { // the last attempt begins the longest backoff
+			time.Sleep(time.Second)
+			wantFailure(w, publish(l, service), "connection refused")
+		}
+		w.remoteAt(w.listen(a, 5269), service)
+		repaired := time.Now()
+		assert.NoError(w, publishNote(l, call))
+		assert.LessOrEqual(w, time.Since(repaired), minBackoff)
+	})
+}
+
 func TestDomainsOfAccount(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l := w.home()

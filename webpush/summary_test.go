@@ -128,6 +128,17 @@ func (c *webClient) shownAfter(d time.Duration) (shown []string) {
 	return shown
 }
 
+func TestNewMessageAfterOutage(t *testing.T) {
+	withWebClient(t, push.Policy{}, func(t *testing.T, c *webClient) {
+		c.serviceFails()
+		c.hears("paris", `<body>Thursday</body>`)
+		require.Empty(t, c.acceptedAfter(6*time.Hour))
+		c.serviceAnswers()
+		c.hears("friar", `<body>Come</body>`)
+		assert.Equal(t, []string{"paris: Thursday", "friar: Come"}, c.shownAfter(3*time.Minute))
+	})
+}
+
 // TestSummaryForEachChat lets three chats and a call wait together. Each is
 // shown once, whichever request fails.
 func TestSummaryForEachChat(t *testing.T) {

@@ -1,0 +1,51 @@
+package pushhost_test
+
+import (
+	"bytes"
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+)
+
+type nothingUnread struct{}
+
+func (nothingUnread) Unread(context.Context, string) (int, error) { return 0, nil }
+
+// Siskin removes all banners if it gets an unencrypted count of zero. Without a
+// session, the library forgets older messages, whose banners have to stay. A
+// scenario cannot show this, because it does not print the publish's XML.
+func TestZeroAfterRetraction(t *testing.T) {
+	for name, c := range map[string]struct {
+		app                  string
+		unread               push.UnreadCounter
+		hasSession, wantZero bool
+	}{
+		"Siskin has logged out": {app: asSiskin},
+		"Siskin sleeps":         {app: asSiskin, hasSession: true, wantZero: true},
+		"the server counts":     {app: asSiskin, unread: nothingUnread{}, wantZero: true},
+		"another app":           {app: asPlainApp, wantZero: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inHousehold(t, push.Config{Unread: c.unread}, c.app, func(h *household) {
+				h.desk.Close()
+				h.phone.Disconnected()
+				if !c.hasSession {
+					h.phone.Close()
+					h.toPhone("nurse", "1", `<body>Madam!</body>`)
+				}
+				h.after(time.Hour)
+				h.toPhone("romeo", "2", `<body>Hi</body>`)
+				require.Equal(h, "important", h.kinds(time.Minute))
+				h.toPhone("romeo", "3", `<retract xmlns="urn:xmpp:message-retract:1" id="2"/>`)
+				sent := h.after(time.Minute)
+				require.Len(h, sent, 1)
+				xml := sent[0].AppendStanza(nil, "example.com", "id")
+				require.Equal(h, c.wantZero, bytes.Contains(xml, []byte(`"message-count"><value>0<`)))
+			})
+		})
+	}
+}
