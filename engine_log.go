@@ -40,6 +40,21 @@ func (h *hostCode) logPanic(hook, panicked, stack string) {
 	})
 }
 
+// logHang logs that a call of a hook has exceeded its time limit, and has not
+// returned. The account can be empty.
+func (h *hostCode) logHang(hook, account string) {
+	if h.ctx.Err() != nil { // a summary would outlive the Engine
+		return
+	}
+	err := hostcall.ErrOverrun
+	if account != "" {
+		err = fmt.Errorf("%w for %s", err, cutJID(account))
+	}
+	// If the record belonged to the account, its events would wait for the
+	// Logger too.
+	h.warnInBackground("push: "+hook+" hangs", "", err)
+}
+
 // logSummary logs the number of failures that were not logged one by one. It
 // returns when ctx ends at the latest.
 func (h *hostCode) logSummary(ctx context.Context, s summary.Summary) {

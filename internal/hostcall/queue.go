@@ -272,6 +272,9 @@ func (q *Queue) makeCall(a *accountQueue, c queuedCall) {
 
 // overran is called when the running call of an account hangs.
 func (q *Queue) overran(a *accountQueue) {
+	if q.ReportHang != nil {
+		q.ReportHang(q.Name, a.name)
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	a.hangs = true

@@ -128,6 +128,34 @@ func TestRecords(t *testing.T) {
 	})
 }
 
+func TestHangsAreLogged(t *testing.T) {
+	bothForHours(t, func(w *world) {
+		hang := faultyHooks(w.faults()["hangs"])
+		replied, reply := w.gate()
+		defer reply()
+		w.service.Reply = func(context.Context, *push.Notification) error {
+			<-replied
+			return nil
+		}
+		w.start(push.Config{
+			Policy:      push.Policy{ReplyTimeout: time.Second},
+			HookTimeout: 50 * time.Millisecond, Veto: hang, Resumption: hang,
+			Unread: counter(hang.count), Subscriptions: counter(hang.count),
+			Observer: &push.Observer{Decided: hang.decided},
+		})
+		w.logIn()
+		w.raise(push.HibernationStart{Session: phoneSession},
+			push.StanzaQueued{Session: phoneSession, Stanza: message(juliet, "m1").Stanza})
+		for _, text := range []string{
+			"Publisher.Publish hangs", "Resumption.ResumeTimeout hangs", "Observer hangs",
+			"Vetoer.VetoStanza failed", "Vetoer.VetoPublish failed", "UnreadCounter failed",
+			"SubscriptionCounter failed",
+		} {
+			w.assertLogged(wantRecord{slog.LevelWarn, "push: " + text, failureKeys})
+		}
+	})
+}
+
 func TestDeviceProblem(t *testing.T) {
 	bothForHours(t, func(w *world) {
 		w.service.Reply = func(_ context.Context, n *push.Notification) error {
