@@ -43,8 +43,9 @@ var hostMethods = map[string]time.Duration{
 	"SubscriptionCounter.PendingSubscriptions": 5 * time.Second,
 }
 
-// warningsWith lets some accounts and an impatient operator use all hostMethods.
-// The named one first calls delay. The result has the warnings of an hour.
+// warningsWith lets some accounts and an impatient operator use all
+// hostMethods. The named one first calls delay. The result has the warnings of
+// an hour.
 func warningsWith(t *testing.T, name string, accounts int, delay func(context.Context)) string {
 	log := &lines{level: slog.LevelWarn}
 	var warnings string
