@@ -95,6 +95,19 @@ func (s *story) wait(d time.Duration) {
 	synctest.Wait()
 }
 
+// stop stops both servers, which restore no session.
+func (s *story) stop() {
+	var sessions []*session
+	for _, a := range s.apps {
+		sessions = append(sessions, a.byHand)
+	}
+	s.apps = nil
+	var wg sync.WaitGroup
+	wg.Go(func() { assert.NoError(s.t, s.host.Close(s.ctx)) })
+	assert.NoError(s.t, s.page.stop(sessions, func(push.Stanza) {}))
+	wg.Wait()
+}
+
 // interruptService lets the publishes of the next ten seconds fail.
 func (s *story) interruptService() {
 	for _, p := range []*pushService{&s.hostService, &s.pageService} {

@@ -161,6 +161,31 @@ var stories = []struct {
 	},
 	want: "important at 0s",
 }, {
+	name: "the server stops while the phone's connection is dead",
+	play: func(s *story) {
+		s.phone.hangs = true
+		s.romeoWrites()
+		s.wait(10 * time.Second)
+		s.stop()
+	},
+	want: "important at 10s",
+}, {
+	name: "the server stops while the app is open",
+	play: func(s *story) {
+		s.romeoWrites()
+		s.stop()
+	},
+	want: silence,
+}, {
+	name: "the server stops after the phone has rung",
+	play: func(s *story) {
+		s.phone.hangs = true
+		s.romeoWrites()
+		s.wait(time.Minute)
+		s.stop()
+	},
+	want: "important at 30s",
+}, {
 	name: "a new session replaces the old one, and gets its message",
 	play: func(s *story) {
 		s.phone.hangs = true

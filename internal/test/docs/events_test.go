@@ -268,6 +268,25 @@ func TestServerOfEventsPageStoresQueue(t *testing.T) {
 	}
 }
 
+// Only the laptop's queue has an unarchived message when the server stops. The
+// phone must ring, even if its session is the last to end.
+func TestServerOfEventsPageStoresQueuesAtStop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStory(t)
+		laptop := s.logIn("laptop").byHand
+		laptop.unreceived = make(map[string]push.Stanza)
+		m := chat(romeo, laptopJID, text).parsed()
+		s.page.track(laptop, m)
+		s.page.deliver(s.ctx, laptop, m)
+
+		var stored []push.Stanza
+		store := func(m push.Stanza) { stored = append(stored, m) }
+		require.NoError(t, s.page.stop([]*session{laptop, s.phone.byHand}, store))
+		assert.Equal(t, []push.Stanza{m}, stored)
+		assert.Equal(t, "important at 0s", s.pageService.String())
+	})
+}
+
 // quietBot is a rule: the messages of the weather bot notify nobody.
 type quietBot struct{}
 
