@@ -132,7 +132,7 @@ func (s *Session) confirm(n int) {
 		if e.isResult() {
 			s.noteFetched(e.message.id)
 		}
-		if s.account.host.listsReceived() && (e.mayAlert || e.isResult()) {
+		if s.account.host.isCluster() && (e.mayAlert || e.isResult()) {
 			s.noteReceived(s.ensureID(e))
 		}
 	}
@@ -213,12 +213,9 @@ const (
 	maxReceived = 1024
 )
 
-// listsReceived reports whether the Engine can be a cluster.
-func (h *Host) listsReceived() bool { return h.local == nil }
-
 // noteReceived records that the client has received the message with this ID.
 func (s *Session) noteReceived(id string) {
-	if !s.account.host.listsReceived() {
+	if !s.account.host.isCluster() {
 		return
 	}
 	x := s.extra()
@@ -250,7 +247,7 @@ func (s *Session) expireReceived(now time.Duration) {
 // returns nil if the Engine needs no list, or if the connection belonged to
 // another process.
 func (s *Session) lastReceived() *push.Received {
-	if !s.account.host.listsReceived() || s.disconnected || s.restored {
+	if !s.account.host.isCluster() || s.disconnected || s.restored {
 		return nil
 	}
 	s.expireReceived(s.account.host.now())

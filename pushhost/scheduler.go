@@ -42,7 +42,7 @@ func newScheduler(h *Host) *scheduler {
 	s := &scheduler{host: h, brake: newBrake()}
 	s.workers = line.Line{Slots: workerSlots, MaxLate: maxLateWorkers, Timers: new(sync.Pool)}
 	s.express = line.Line{Slots: workerSlots, MaxLate: maxLateWorkers, Timers: s.workers.Timers}
-	if h.local == nil {
+	if h.isCluster() {
 		s.workers.MaxLate = maxLateClusterWorkers
 	}
 	s.timer = time.AfterFunc(time.Hour, s.runTicks)
@@ -75,7 +75,7 @@ const (
 // memory. The accounts that need no Store then have a line of their own.
 func (s *scheduler) startWorker(a *accountState, slot *line.Task, isCall bool) {
 	l := &s.workers
-	if s.host.local != nil && probe.OvertakesReads(s.host.local, a.jid) {
+	if !s.host.isCluster() && probe.OvertakesReads(s.host.local, a.jid) {
 		l = &s.express
 	}
 	slot.Turn = workerTurn
