@@ -23,6 +23,9 @@ import (
 // newKeeper must meet the same conditions as newStore for the function Store.
 // The push.Keeper may already contain the state of other accounts. If it is
 // also a push.Store, the tests check that Remove deletes the account's state.
+//
+// The tests store only a few hundred accounts. If Kept reads in pages, let it
+// read at most 100 rows at a time, or faults between pages go unnoticed.
 func Keeper(t *testing.T, newKeeper func(t *testing.T) push.Keeper) {
 	for _, c := range []struct {
 		name string
