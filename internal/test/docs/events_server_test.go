@@ -246,8 +246,6 @@ func (s *server) stop(sessions []*session, store func(push.Stanza)) error {
 	defer cancel()
 	for _, c := range sessions {
 		s.ended(raising, c)
-	}
-	for _, c := range sessions {
 		s.storeQueue(raising, c, store)
 	}
 	// Close needs its own time, even if the events have waited for the Store.
