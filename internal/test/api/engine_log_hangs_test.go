@@ -160,30 +160,44 @@ func TestHangBetweenSnapshotsIsLogged(t *testing.T) {
 	})
 }
 
-// slowLog is a log file that counts its writes, each of which takes a minute.
-type slowLog struct{ writes atomic.Int32 }
+// slowLog is a slog.Handler that counts its writes. Each takes a minute.
+type slowLog struct {
+	lines
+	writes atomic.Int32
+}
 
-func (l *slowLog) Write(p []byte) (int, error) {
+func (l *slowLog) Handle(context.Context, slog.Record) error {
 	l.writes.Add(1)
 	time.Sleep(time.Minute)
-	return len(p), nil
+	return nil
 }
 
 // The Observer and the Logger write to the same blocked pipe. The warning about
-// the Observer neither delays Handle further, nor causes one about the Logger.
-func TestWarningForHangingLogger(t *testing.T) {
+// the Observer must not make Handle wait for the Logger too.
+func TestWarningOfHangDoesNotDelayHandle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log slowLog
 		decided := func(uint64, time.Time, Event, *Decision, time.Duration) { <-t.Context().Done() }
 		e := newEngine(t, Config{
 			Publisher: accept, Store: NewMemoryStore(), Observer: &Observer{Decided: decided},
-			Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			Logger: slog.New(&log),
 		})
 		began := time.Now()
 		handle(t, e, Ping{Account: juliet}, Ping{Account: juliet})
 		assert.Less(t, time.Since(began), 6*time.Second)
 		pass(time.Hour)
 		assert.EqualValues(t, 1, log.writes.Load())
+		closeAtOnce(t, e)
+	})
+}
+
+func TestNoWarningOfHangingLogger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log slowLog
+		e := newEngine(t, Config{Publisher: accept, Store: NewMemoryStore(), Logger: slog.New(&log)})
+		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+		pass(time.Hour)
+		assert.EqualValues(t, 1, log.writes.Load(), "only the new registration is logged")
 		closeAtOnce(t, e)
 	})
 }
@@ -196,5 +210,6 @@ func TestNoWarningOfHangAfterClose(t *testing.T) {
 		_ = closeWithin(t, e, 8*time.Second)
 		pass(2 * time.Hour)
 		assert.NotContains(t, log.String(), "hangs")
+		assert.Equal(t, []HookStatus{{Hook: "Publisher.Publish", Overruns: 10}}, e.Hooks())
 	})
 }
