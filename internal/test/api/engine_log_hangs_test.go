@@ -194,7 +194,8 @@ func TestWarningOfHangDoesNotDelayHandle(t *testing.T) {
 func TestNoWarningOfHangingLogger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log slowLog
-		e := newEngine(t, Config{Publisher: accept, Store: NewMemoryStore(), Logger: slog.New(&log)})
+		logger := slog.New(&log)
+		e := newEngine(t, Config{Publisher: accept, Store: NewMemoryStore(), Logger: logger})
 		handle(t, e, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
 		pass(time.Hour)
 		assert.EqualValues(t, 1, log.writes.Load(), "only the new registration is logged")
