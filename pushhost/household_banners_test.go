@@ -16,8 +16,7 @@ type nothingUnread struct{}
 func (nothingUnread) Unread(context.Context, string) (int, error) { return 0, nil }
 
 // Siskin removes all banners if it gets an unencrypted count of zero. Without a
-// session, the library forgets older messages, whose banners have to stay. A
-// scenario cannot show this, because it does not print the publish's XML.
+// session, the library forgets older messages, whose banners have to stay.
 func TestZeroAfterRetraction(t *testing.T) {
 	for name, c := range map[string]struct {
 		app                  string
