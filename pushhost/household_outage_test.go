@@ -62,6 +62,7 @@ func TestNewMessageAfterOutage(t *testing.T) {
 					time.Sleep(3 * time.Hour)
 					if restarts {
 						_ = h.Close(h.Context()) // it reports a publish without a reply
+						h.cfg.Strict = false     // it would blame the server if no reply ever came
 						h.start()
 					}
 					time.Sleep(3 * time.Hour)
