@@ -41,6 +41,8 @@ type missed struct {
 
 // maxMissed limits extras.missed. Beyond the limit, the oldest message is
 // reported early.
+//
+// Limit: That message can then alert, although it still reaches the session.
 const maxMissed = 1024
 
 // expect records that the session should get a message that is reported to the
