@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/waitfor"
 )
 
 // The rules decide whether a stanza notifies a device. The files pending*.go
@@ -110,7 +111,7 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 		if p.quiet.isFetchOver(now) {
 			r.drop(p.takeFetched(a.isConnected(r)), ReasonLive, e)
 		}
-		p.recordWantedDelay(a.waitOf(r, wantedCauses).until, now)
+		p.recordWaits(a.waitOf(r, waitfor.Wanted), a.waitOf(r, waitfor.Retry), now)
 		switch {
 		case p.canOvertake() && a.waitOf(r, overtakeCauses).isOver(now):
 			p.overtake()
@@ -143,6 +144,8 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	}
 	var n Notification
 	a.describeFlight(r, &n)
+	n.waited = p.quiet.waited
+	p.quiet.forgetCauses(waitfor.Retry) // a wanted cause stays with p.wantedUntil
 	return n, true
 }
 

@@ -143,8 +143,9 @@ func (s *randomStory) compareCauses(row shownRow, a shownAnswer) {
 			may:   slices.ContainsFunc(s.allPublishes(), failedHere),
 		},
 		{words: "outage", may: slices.ContainsFunc(s.publishes, failed)},
+		{words: "After a failed try", may: slices.ContainsFunc(s.allPublishes(), failedHere)},
 		{
-			words: "own settings",
+			words: "own settings|delayed the next one",
 			must:  waited && next.at.Equal(quietEnd) && previous == nil && s.firstDND.IsZero(),
 			may:   s.hasQuietTimes && quietEnd.After(decided),
 		},

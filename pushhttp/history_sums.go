@@ -103,13 +103,6 @@ func (s *service) down(now time.Time) bool {
 	return len(s.streak.users) >= minFailures && now.Sub(fromNanos(s.streak.began)) >= time.Minute
 }
 
-// wasDown reports whether a push service has been down at any time since the
-// given one.
-func (s *sums) wasDown(name string, since int64) bool {
-	v := s.services[name]
-	return v != nil && (v.trouble != "" || v.back > since)
-}
-
 // service returns the results of a push service that has replied at the given
 // time. If there are too many services, it forgets the least recently used one.
 func (s *sums) service(name string, at time.Time) *service {

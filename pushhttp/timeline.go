@@ -240,7 +240,7 @@ var outcomeTexts = map[push.Outcome]string{
 	push.OutcomeFatal:     "refused for good",
 	push.OutcomeTooBig:    "too long, sent again without the text",
 	push.OutcomeDropped:   "stopped by the server’s settings",
-	push.OutcomePostponed: "delayed by the server’s settings",
+	push.OutcomePostponed: "delayed by the server",
 }
 
 func outcomeText(o push.Outcome) string { return cmp.Or(outcomeTexts[o], o.String()) }

@@ -1,16 +1,22 @@
 package jetstream
 
 import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/pushhttp"
 )
 
 // TestInspectorOfOtherNode reads the user's page at a node that does not own
@@ -49,4 +55,100 @@ func TestInspectorOfOtherNode(t *testing.T) {
 	handle(t, n.Node, push.PushEnable{Session: laptop, Key: enable(juliet).Key})
 	handle(t, n.Node, push.SessionPresence{Session: laptop, DoNotDisturb: true})
 	begins(".* The connection laptop has the status “do not disturb”")
+}
+
+// lateWait makes a notification late, even if the machine stalls for a while.
+const lateWait = 16 * time.Second
+
+// joinDelaying starts a node that pauses for lateWait after each publish to a
+// device, and after each missing reply of a push service.
+func joinDelaying(t *testing.T, conn *nats.Conn, name string, w push.Publisher) inspected {
+	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
+	n := join(t, conn, name, w, func(c *Config) {
+		c.Push.Observer = history.Observer()
+		c.Push.Policy = push.Policy{MinInterval: lateWait, BreakAfter: 1, ProbeEvery: lateWait}
+	})
+	pages, err := pushhttp.New(pushhttp.Config{
+		Engine:    n,
+		Cluster:   n,
+		History:   history,
+		Authorize: func(*http.Request) (string, bool) { return "operator", true },
+	})
+	require.NoError(t, err)
+	return inspected{n, pages}
+}
+
+// write stores a message for an account.
+func (n inspected) write(t *testing.T, account, id string) {
+	st := push.Stanza{ID: id, To: account, Class: push.ClassImportant}
+	handle(t, n.Node, push.Offline{Account: account, Stanza: st})
+}
+
+// awaitPage waits until the JSON of an account's page matches a pattern.
+func (n inspected) awaitPage(t *testing.T, account, pattern string) {
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		r := httptest.NewRequest(http.MethodGet, "/account?jid="+account, nil)
+		r.Header.Set("Accept", "application/json")
+		w := httptest.NewRecorder()
+		n.pages.ServeHTTP(w, r)
+		assert.Regexp(c, pattern, w.Body.String())
+	}, time.Minute, 100*time.Millisecond)
+}
+
+// A node names a pause, and an outage that other accounts have found.
+func TestNodeSaysWhyLate(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until notifications are late")
+	}
+	t.Parallel()
+	const paused = "paused@example.com"
+	failing := []string{"user1@example.com", "user2@example.com"}
+	var publish push.PublisherFunc = func(_ context.Context, n *push.Notification) error {
+		if slices.Contains(failing, n.Account) && n.Try == 1 {
+			return push.ErrNotReached
+		}
+		return nil
+	}
+	n := joinDelaying(t, restrictedConn(t), "a", publish)
+	for _, account := range append([]string{juliet, paused}, failing...) {
+		handle(t, n.Node, enable(account))
+	}
+	n.write(t, paused, "first")
+	n.awaitPage(t, paused, "alert accepted")
+	n.write(t, paused, "late")
+	for _, account := range failing {
+		n.write(t, account, "first")
+		n.awaitPage(t, account, "not reached")
+	}
+	n.write(t, juliet, "late")
+	n.awaitPage(t, paused, `"why_late": ?"[^."]* leaves a pause`)
+	n.awaitPage(t, juliet, `"why_late": ?"[^."]* had an outage\."`)
+}
+
+// A node blames nothing for a wait that has begun at another node.
+func TestWhyLateAfterTakeover(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits until a notification is late")
+	}
+	t.Parallel()
+	conn := restrictedConn(t)
+	a := joinDelaying(t, conn, "a", new(double.Publisher))
+	b := joinDelaying(t, conn, "b", new(double.Publisher))
+	require.Eventually(t, func() bool {
+		return len(a.Status().Nodes) == 2 && a.Owner(juliet) == b.Owner(juliet)
+	}, time.Minute, 50*time.Millisecond)
+	account := juliet
+	for a.Owner(account) != "a" { // the other accounts may still move to b
+		account = "x" + account
+		require.Less(t, len(account), 200, "a owns no account")
+	}
+	handle(t, a.Node, enable(account))
+	a.write(t, account, "first")
+	a.awaitPage(t, account, "alert accepted")
+	a.write(t, account, "late")
+	a.awaitPage(t, account, "stanza=late") // otherwise b may decide about it
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	defer cancel()
+	_ = a.Close(ctx) // the error says that a notification is pending
+	b.awaitPage(t, account, `"why_late": ?"The history does not show [^."]*\."`)
 }

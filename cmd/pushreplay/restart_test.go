@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"io"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -122,4 +123,31 @@ func TestAccountCountsOnceAfterSeveralRestarts(t *testing.T) {
 	recording := restart{queuedAfter: []string{"m1"}}.record(t)
 	_, out, _ := command(t, recording+recording, "-summary")
 	assert.Contains(t, out, "1 account is not compared.")
+}
+
+// The replay does not know that the second process has waited for the phone to
+// connect again, so it must blame nothing for that minute.
+func TestWhyLateAfterRestart(t *testing.T) {
+	s := push.SessionID{Account: "juliet@example.com", ID: "s1"}
+	m1 := push.Stanza{ID: "m1", From: "romeo@example.net", Class: push.ClassImportant}
+	var recording string
+	synctest.Test(t, func(t *testing.T) {
+		store := push.NewMemoryStore()
+		recording = recordProcess(t, store, false,
+			push.SessionOpen{Session: s},
+			push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n"}},
+			push.SessionPresence{Session: s, DoNotDisturb: true},
+			push.HibernationStart{Session: s},
+			push.StanzaQueued{Session: s, Stanza: m1})
+		recording += recordProcess(t, store, false)
+	})
+	w, err := readAll(strings.NewReader(recording), options{}, io.Discard)
+	require.NoError(t, err)
+	request := httptest.NewRequest("GET", "http://localhost/story?stanza=m1&jid="+s.Account, nil)
+	request.RemoteAddr = "127.0.0.1:1234"
+	request.Header.Set("Accept", "application/json")
+	page := httptest.NewRecorder()
+	w.pages.ServeHTTP(page, request)
+	const want = `started again [^.]*\. [^.]* waited until [^.]*\. The history does not show why\."`
+	assert.Regexp(t, want, page.Body.String())
 }

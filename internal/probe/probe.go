@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/sendqueue"
+	"github.com/xmpp-push/push/internal/waitfor"
 )
 
 // Port is embedded in push.Engine. Its only method is not exported, so only
@@ -82,6 +83,10 @@ var SetPolicy func(account, policy any)
 // StandIn returns the Policy.StandIn with which a *push.Notification was made.
 // Package push sets this variable.
 var StandIn func(notification any) string
+
+// Waited returns the field of a *push.Notification that says what it has waited
+// for. Package push sets this variable.
+var Waited func(notification any) *waitfor.Cause
 
 // InRoom reports whether a session of a *push.Account is known to be in a room.
 // Package push sets this variable.

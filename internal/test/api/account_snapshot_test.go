@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -110,6 +111,7 @@ func compareLivesBut(t testing.TB, a, b *Account, now, before time.Time) {
 			if n1.Since.Before(before) {
 				n1.Since = n2.Since
 				n1.Due = n2.Due
+				*probe.Waited(&n1) = *probe.Waited(&n2)
 			}
 			require.Equal(t, n1, n2)
 			require.Equal(t, ok1, ok2)

@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/test/accountsize"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -630,7 +631,9 @@ func (b *book) effects(a *simAccount, e *Effects) {
 func (b *book) sent(f *flight) {
 	n := &f.n
 	noted := *n
-	noted.Due = time.Time{} // it is only for operators, and snapshots do not keep it
+	// These two fields are only for operators, and snapshots do not keep them.
+	noted.Due = time.Time{}
+	*probe.Waited(&noted) = 0
 	b.note("publish %+v", noted)
 	b.publishes++
 	r := b.now[id(n.Account, n.Key)]
