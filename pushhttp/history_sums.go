@@ -62,6 +62,7 @@ type streak struct {
 	began int64    // when the first one was sent
 	last  failure  // the failure of the latest one
 	since int64    // when the first one with that fault was sent
+	alike int      // how many in a row have had that fault
 }
 
 // add adds a notification of an account that was sent at the given time.
@@ -71,7 +72,9 @@ func (s *streak) add(sent time.Time, account string, f failure) {
 	}
 	if s.fails == 0 || f.fault != s.last.fault {
 		s.since = sent.UnixNano()
+		s.alike = 0
 	}
+	s.alike++
 	s.fails++
 	s.last = f
 	if len(s.users) < maxHit && !slices.Contains(s.users, account) {
