@@ -57,3 +57,28 @@ func TestRoomsOfSnikket(t *testing.T) {
 			"messages from new rooms; known rooms: open@example.net, left0@example.net (never)")
 	})
 }
+
+// The advice for a reinstalled app names the old device, whatever its name is.
+func TestAdviceNamesOldDevice(t *testing.T) {
+	for name, want := range map[string]string{
+		"old phone":   "old phone",
+		"%v*<b>":      "%v*<b>",
+		"A. B. B. C":  "A. B. B. C",
+		"\u202ephone": visible("\u202ephone"),
+	} {
+		onStage(t, push.Config{}, func(s *stage) {
+			s.raise(push.PushEnable{
+				Session: push.SessionID{Account: juliet},
+				Key:     phone,
+				Wishes:  &wishes.Wishes{Name: name},
+			})
+			s.replies.set(phone.Node, &push.ReplyError{Type: "cancel", Condition: "item-not-found"})
+			for range 20 {
+				s.write()
+				time.Sleep(time.Hour)
+			}
+			s.enable(juliet, push.Key{Service: appServer, Node: "new"})
+			s.shows(userPage, "just switch off the older one, “"+want+"”.")
+		})
+	}
+}
