@@ -27,6 +27,9 @@ var (
 // clients do that only when the user opens the app. Use a MemoryStore in tests,
 // or if all clients enable push on every connect.
 //
+// A MemoryStore in Config.Store counts as a [Keeper]. So [Engine.Close] can
+// leave notifications in it and return nil, although they end with the process.
+//
 // Its methods do not fail, and wait only for each other. A MemoryStore is safe
 // for simultaneous use. The zero value is ready to use.
 type MemoryStore struct {
