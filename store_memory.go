@@ -29,6 +29,8 @@ var (
 //
 // A MemoryStore in Config.Store counts as a [Keeper]. So [Engine.Close] can
 // leave notifications in it and return nil, although they end with the process.
+// Close therefore turns to it only in the last ten seconds of a long deadline,
+// unless no publish succeeds.
 //
 // Its methods do not fail, and wait only for each other. A MemoryStore is safe
 // for simultaneous use. The zero value is ready to use.
