@@ -62,7 +62,7 @@ type streak struct {
 	began int64    // when the first one was sent
 	last  failure  // the failure of the latest one
 	since int64    // when the first one with that fault was sent
-	alike int      // how many in a row have had that fault
+	alike int      // how many in a row were refused, or else got no answer
 }
 
 // add adds a notification of an account that was sent at the given time.
@@ -72,6 +72,8 @@ func (s *streak) add(sent time.Time, account string, f failure) {
 	}
 	if s.fails == 0 || f.fault != s.last.fault {
 		s.since = sent.UnixNano()
+	}
+	if (f.fault == faultRefused) != (s.last.fault == faultRefused) {
 		s.alike = 0
 	}
 	s.alike++
