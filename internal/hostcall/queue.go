@@ -272,7 +272,10 @@ func (q *Queue) makeCall(a *accountQueue, c queuedCall) {
 
 // overran is called when the running call of an account hangs.
 func (q *Queue) overran(a *accountQueue) {
-	if q.ReportHang != nil {
+	// If the function is stuck for all accounts, the reports of the calls that
+	// still hang have said so.
+	isStuck := q.down.IsSet() && q.Hanging() > q.Line.Slots
+	if q.ReportHang != nil && !isStuck {
 		q.ReportHang(q.Name, a.name)
 	}
 	q.mu.Lock()

@@ -111,6 +111,31 @@ func TestHangsDoNotFloodTheLog(t *testing.T) {
 	}
 }
 
+// On a quiet server, the hangs are too far apart for a summary.
+func TestStuckHookIsNotLoggedForEachAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		observer := &Observer{
+			Decided: func(_ uint64, _ time.Time, _ Event, d *Decision, _ time.Duration) {
+				if d.Account != juliet {
+					<-t.Context().Done()
+				}
+			},
+		}
+		log := &lines{level: slog.LevelWarn}
+		e := newEngine(t, Config{Publisher: accept, Observer: observer, Logger: slog.New(log)})
+		warningsAfter := func(accounts ...string) int {
+			for _, account := range accounts {
+				_, _ = e.Handle(t.Context(), Ping{Account: account})
+				pass(5 * time.Minute)
+			}
+			return strings.Count(log.String(), "Observer hangs")
+		}
+		assert.Equal(t, 32, warningsAfter(users(100)...))
+		assert.Equal(t, 33, warningsAfter(juliet, "nurse@example.com"), "after a call has worked")
+		_ = e.Close(t.Context())
+	})
+}
+
 // Neither the wait for a slot nor a caller that gives up makes a call hang.
 func TestSlowCallIsNoHang(t *testing.T) {
 	for name, limit := range hostMethods {
