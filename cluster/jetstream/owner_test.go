@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -138,13 +139,17 @@ func TestAdvice(t *testing.T) {
 		timeout time.Duration
 	}
 	got := make(chan advice, 100)
+	var seen sync.Map // an owner repeats an Advice if the confirmation is late
 	var nodes []*Node
 	for i := range 3 {
 		name := fmt.Sprint("n", i)
 		nodes = append(nodes, join(t, conn, name, acceptAll, func(c *Config) {
 			c.Lease = 6 * time.Second
 			c.Push.Resumption = resumption(func(s push.SessionID, d time.Duration) {
-				got <- advice{name, s, d}
+				a := advice{name, s, d}
+				if _, isRepeated := seen.LoadOrStore(a, true); !isRepeated {
+					got <- a
+				}
 			})
 		}))
 	}
