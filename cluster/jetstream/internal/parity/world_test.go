@@ -44,7 +44,9 @@ import (
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if p := flag.Lookup("test.parallel"); p.Value.String() == p.DefValue {
-		_ = p.Value.Set("24") // a new cluster mostly waits
+		// A cluster mostly waits. But too many of them starve each other on a
+		// busy machine, until their nodes count as dead.
+		_ = p.Value.Set("6")
 	}
 	os.Exit(m.Run())
 }
@@ -195,6 +197,9 @@ var messageTime = regexp.MustCompile(`(?:Nats-Time-Stamp: |"time":")(\S{19})`)
 func (c *clock) advance(line []byte) {
 	const layout = "2006-01-02T15:04:05"
 	ahead := time.Duration(c.ahead.Load())
+	if ahead == 0 { // the search is slow with the race detector
+		return
+	}
 	for _, m := range messageTime.FindAllSubmatch(line, -1) {
 		if at, err := time.Parse(layout, string(m[1])); err == nil {
 			copy(m[1], at.Add(ahead).Format(layout))
@@ -232,9 +237,7 @@ func (w *world) joinPair(c push.Config) (p pair, err error) {
 	if partition.Chosen(names, 0) != names[0] {
 		slices.Reverse(names)
 	}
-	cfg := jetstream.Config{
-		Conn: w.nats, Node: names[0], Partitions: 1, Lease: 2 * time.Second, Push: c,
-	}
+	cfg := jetstream.Config{Conn: w.nats, Node: names[0], Partitions: 1, Push: c}
 	if p.owner, err = jetstream.Join(w.limited(), cfg); err != nil {
 		return p, err
 	}
