@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270102151337-56f080e37777
+	github.com/xmpp-push/push v0.0.0-20270102161415-b58f2af71f5c
 )
 
 require (

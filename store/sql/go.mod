@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270102151337-56f080e37777
+	github.com/xmpp-push/push v0.0.0-20270102161415-b58f2af71f5c
 	mellium.im/xmpp v0.23.0
 	modernc.org/sqlite v1.64.0
 )

@@ -7,8 +7,8 @@ require (
 	github.com/lib/pq v1.12.3
 	github.com/mattn/go-sqlite3 v1.14.55
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270102151337-56f080e37777
-	github.com/xmpp-push/push/store/sql v0.0.0-20270102151337-56f080e37777
+	github.com/xmpp-push/push v0.0.0-20270102161415-b58f2af71f5c
+	github.com/xmpp-push/push/store/sql v0.0.0-20270102161415-b58f2af71f5c
 )
 
 require (
