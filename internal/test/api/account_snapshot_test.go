@@ -382,9 +382,9 @@ func TestRestoreAccountErrors(t *testing.T) {
 
 var writeGolden = flag.Bool("golden", false, "write the golden files of snapshots that are missing")
 
-// TestSnapshotGolden reads snapshots of earlier versions. After a change of the
-// format, add a file with the new version here.
-func TestSnapshotGolden(t *testing.T) {
+// TestStoredSnapshots reads snapshots of earlier versions. After a change of
+// the format, add a file with the new version here.
+func TestStoredSnapshots(t *testing.T) {
 	if *writeGolden {
 		a, _ := eventful(t)
 		data, err := a.MarshalBinary()
