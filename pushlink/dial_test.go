@@ -323,6 +323,7 @@ func TestCallShortensBackoff(t *testing.T) {
 		for range 10 {
 			wantFailure(w, publishNote(l, call), "connection refused")
 		}
+		assert.Equal(w, 10, w.dials(), "each call waits for an attempt")
 		assert.LessOrEqual(w, w.dials(), 1+int(time.Since(began)/minBackoff))
 		for range 30 { // the last attempt begins the longest backoff
 			time.Sleep(time.Second)
