@@ -43,13 +43,15 @@ import (
 //
 // Each of the other files answers one question:
 //
-//	pending_pacer.go    What waits for a device, and what is in flight?
-//	pending_waits.go    When may it be sent?
-//	pending_publish.go  What follows from the reply?
-//	pending_cancel.go   What if the user has seen the message meanwhile?
-//	pending_batch.go    How are its stanzas stored and counted?
-//	pending_carried.go  Which of their texts does it include?
-//	pending_limits.go   How do all devices share a push service?
+//	pending_pacer.go     What waits for a device, and what is in flight?
+//	pending_waits.go     When may it be sent?
+//	pending_throttle.go  How long does the last publish hold it back?
+//	pending_quiet.go     How long do the user and the host hold it back?
+//	pending_publish.go   What follows from the reply?
+//	pending_cancel.go    What if the user has seen the message meanwhile?
+//	pending_batch.go     How are its stanzas stored and counted?
+//	pending_carried.go   Which of their texts does it include?
+//	pending_limits.go    How do all devices share a push service?
 //
 // "The host" is the server that embeds this package. A comment that begins with
 // "Limit" names a case in which the result is known to be imperfect.
@@ -169,9 +171,6 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	if j.failed {
 		p.recordFailure(reply, now)
 	}
-	if j.serviceBlocks {
-		p.throttle.recordServiceBlock()
-	}
 	res := Result{Outcome: j.outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
 	p.recordCallReply(reply)
 	r.dropRungCalls(e)
@@ -182,7 +181,7 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	case OutcomeAccepted:
 		a.endAccepted(r, now, &res, e)
 	case OutcomeTransient:
-		a.endTransient(r, reply, j.wait, now, &res, e)
+		a.endTransient(r, reply, j.plan, now, &res, e)
 	case OutcomeTooBig:
 		p.omitText()
 		res.RetryAt = a.retry(r, retryPlan{}, now, e)
@@ -194,7 +193,7 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 		r.setAlerts(nil) // nothing has alerted, so Policy.ChatInterval ends
 		r.giveUp(ReasonVeto, reply.Vetoed, e)
 	default:
-		a.endError(r, reply, j.wait, now, &res, e)
+		a.endError(r, reply, j.plan, now, &res, e)
 	}
 	return res
 }

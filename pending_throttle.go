@@ -1,0 +1,298 @@
+package push
+
+import (
+	"time"
+
+	"github.com/xmpp-push/push/internal/waitfor"
+)
+
+// This file contains the waits that earlier publishes cause.
+
+// A throttle spaces the publishes to one device. Each publish begins a pause,
+// and its failure begins one of three further waits:
+//
+//	wait           follows                          length
+//	pause          each publish                     ServiceTraits.Interval
+//	retry          a failure, such as a timeout     Account.retryWait
+//	block          an error that blames the device  Account.retryWait
+//	service block  policy-violation after an error  Account.temporaryBlock
+//
+// The next publish begins when its waits are over. Nothing lengthens a wait,
+// and only these events end it early:
+//
+//	event                    pause     retry     block     service block
+//	more urgent stanzas      ends      ends      ends      ends
+//	a flush                  ends      ends      ends      ends
+//	a restart                          ends      ends      ends
+//	a recent alert                     shortens  shortens
+//	no notification is left            ends
+//	the app enables push                         ends
+//	the same, with a change                      ends      becomes a retry
+//	a shorter Interval       shortens
+//
+// There is no pause before a call, or after a publish that was too big or that
+// the host has delayed. A retry that ends within the pause counts as a block.
+// Engine.Close usually does not flush after an error reply; see flushOptions.
+//
+// The throttle keeps deadlines, instead of computing them from the waiting
+// stanzas. So a wait stays short if the user reads the alert that has shortened
+// it, and her next message does not wait for an hour.
+//
+// A zero time means that there is no such wait or event.
+type throttle struct {
+	pausedUntil instant // the end of the pause, or of a block if that is later
+	retryAt     instant // the end of the wait after a failure
+
+	lastPublish  instant     // when the last publish began
+	failingSince instant     // when the current series of failures began
+	lastError    unixSeconds // the last error reply; a success clears it
+	lastWake     unixSeconds // the last silent wake-up
+	tries        int32       // of the pending notification, including one in flight
+	lastClass    Class       // of the last publish
+
+	serviceBlocks bool // retryAt is the end of a service block
+}
+
+// isBlocked reports whether the wait after a failure holds all notifications
+// back. So does a retry that ends within the pause.
+func (t *throttle) isBlocked() bool { return t.retryAt != 0 && t.retryAt <= t.pausedUntil }
+
+// pauseCause returns the cause of the wait that ends at t.pausedUntil.
+func (t *throttle) pauseCause() waitfor.Cause {
+	if t.tries > 0 || t.isBlocked() {
+		return waitfor.Retry
+	}
+	return waitfor.Pause
+}
+
+// backsOff reports whether the next try waits because of an error reply.
+func (t *throttle) backsOff(now time.Time) bool {
+	return t.tries > 0 && t.lastError != 0 && t.retryAt > toInstant(now)
+}
+
+// wakeEvery is the minimum time between two silent wake-ups of a device. If
+// wake-ups used up the limit of a push service such as fpush, they would delay
+// messages and calls.
+const wakeEvery = fpushInterval
+
+// wakeAt returns the earliest time, from sendAt on, for a silent wake-up.
+func (t *throttle) wakeAt(sendAt instant) instant {
+	return max(sendAt, toInstant(t.lastWake.Time().Add(wakeEvery)))
+}
+
+// This part begins the waits.
+
+// recordPublish counts a try, and begins a pause of the given interval.
+func (t *throttle) recordPublish(now time.Time, class Class, interval time.Duration) {
+	t.lastClass = class
+	t.lastPublish = toInstant(now)
+	t.tries++
+	t.endRetryWait()
+	if class == ClassPlain {
+		t.lastWake = toSeconds(now)
+	}
+	if interval > 0 {
+		t.pausedUntil = toInstant(now.Add(interval))
+	}
+}
+
+// A retryPlan says which wait follows a failure. The zero plan adds no wait.
+type retryPlan struct {
+	kind    retryKind
+	wait    time.Duration
+	minWait time.Duration // a recent alert cannot shorten the wait below this
+}
+
+// A retryKind is one of the three waits that can follow a failure.
+type retryKind uint8
+
+const (
+	waitRetry retryKind = iota
+	waitBlock
+	waitServiceBlock
+)
+
+// planRetry begins the wait after a failure.
+//
+// Limit: A call can arrive while an earlier publish is in flight. If the push
+// service answers that publish with a permanent error, the call is blocked too.
+func (t *throttle) planRetry(now time.Time, plan retryPlan) {
+	t.retryAt = toInstant(now.Add(plan.wait))
+	t.serviceBlocks = plan.kind == waitServiceBlock
+	if plan.kind == waitBlock {
+		t.pausedUntil = max(t.pausedUntil, t.retryAt)
+	}
+}
+
+// This part ends the waits early, in the order of the table above.
+
+// endWaits ends all waits.
+func (t *throttle) endWaits() {
+	t.endPause()
+	t.endRetryWait()
+}
+
+// endPause ends the pause after the last publish.
+func (t *throttle) endPause() { t.pausedUntil = 0 }
+
+// endRetryWait ends the wait after a failure. A block continues as a pause.
+func (t *throttle) endRetryWait() {
+	t.retryAt = 0
+	t.serviceBlocks = false
+}
+
+// restart ends the wait after a failure. A pause or a block lasts for at most
+// one more interval.
+//
+// Limit: A restart forgets a service block, also if its alert was read and no
+// retry is left. The next try can then lengthen it.
+func (t *throttle) restart(now time.Time, interval time.Duration) {
+	t.lastWake = min(t.lastWake, unixSeconds(max(now.Unix(), 0)))
+	t.pausedUntil = min(t.pausedUntil, toInstant(now.Add(interval)))
+	t.endRetryWait()
+	t.endFailures()
+	t.shortenBackoff()
+}
+
+// newAlertWait is how long a new alert waits after a failed try. It is half of
+// the default Policy.RetryMax, so a lively chat causes about as many tries as
+// one message does early in an outage. It also outlasts the pause of two
+// minutes for which Mozilla's push service asks (RETRY_AFTER_PERIOD in
+// autoendpoint/src/error.rs of autopush-rs).
+const newAlertWait = 150 * time.Second
+
+// limitRetryWait keeps a recent alert from sharing the long wait of an old one,
+// because the push service may work again. Two tries are at most twice as far
+// apart as the newest alert was old at the first of them. That limit is never
+// below newAlertWait, Policy.RetryMin or minWait.
+//
+// For example, a message arrives after six hours of errors. It is tried at
+// once, or newAlertWait after the last try. Further tries follow after 2.5, 5,
+// 15 and 45 minutes, until the usual wait is the shorter one.
+func (a *Account) limitRetryWait(r *registration, minWait time.Duration) {
+	t := &r.pace.throttle
+	switch newest := r.pace.waiting.latestAlert(); {
+	case newest == 0: // only wake-ups wait
+	case t.lastPublish == 0: // the publish was inherited, and its wait is short
+	case t.serviceBlocks: // a try could lengthen that block
+	case t.isBlocked() && a.isNearlyDisabled(r): // a try could disable r
+	case t.tries == 0:
+		// Limit: If the failed alert was dropped or read, a new one waits until
+		// the block ends, for up to an hour. An early try could be dropped too,
+		// or meet a service block that no reply has shown yet.
+	default:
+		age := time.Duration(t.lastPublish - newest) // negative if it has not been tried
+		limit := max(2*age, newAlertWait, a.policy.RetryMin, minWait)
+		limit = limit.Truncate(time.Millisecond) // see jitter
+		t.shortenRetry(limit, a.policy.traits(r).Interval)
+	}
+}
+
+// keptWait returns how much of the wait after a transient failure remains even
+// if the stanzas in flight are recent.
+func (p *pacer) keptWait(reply Reply, wait time.Duration) time.Duration {
+	switch {
+	case p.waiting.latestAlert() != 0: // that alert has not been tried yet
+		return 0
+	case p.flight.class() == ClassUrgent: // the waits have begun anew for the call
+		return wait
+	case reply.Missing && reply.Failure != ErrNotReached: // each try may ring
+		return wait / 2
+	}
+	return 0
+}
+
+// shortenRetry limits the time between the last publish and the next try.
+func (t *throttle) shortenRetry(limit, interval time.Duration) {
+	if latest := t.lastPublish + instant(limit); latest < t.retryAt {
+		t.retryAt = latest
+		t.shortenPause(interval)
+	}
+}
+
+// shortenPause applies a shorter interval to the current pause. A block still
+// lasts until the retry.
+func (t *throttle) shortenPause(interval time.Duration) {
+	end := max(t.lastPublish+instant(interval), t.retryAt)
+	t.pausedUntil = min(t.pausedUntil, end)
+}
+
+// cancelRetry is called when no notification is left to try. A block continues,
+// and so does a series of error replies.
+func (t *throttle) cancelRetry() {
+	if t.serviceBlocks { // the push service would refuse the next notification too
+		t.pausedUntil = max(t.pausedUntil, t.retryAt)
+	}
+	if !t.isBlocked() {
+		t.retryAt = 0
+	}
+	if t.lastError == 0 {
+		t.endFailures()
+	}
+}
+
+// recordEnable ends a block and its pause, because the client may have
+// corrected the cause. Only a changed request can have a new token, which the
+// push service does not block.
+func (t *throttle) recordEnable(isChanged bool) {
+	t.serviceBlocks = t.serviceBlocks && !isChanged
+	if t.isBlocked() && !t.serviceBlocks {
+		t.endWaits()
+	}
+}
+
+// This part counts the tries and the failures. They determine the length of the
+// next wait; see Account.retryWait.
+
+// undoPublish takes back the try and the pause of a publish that was not sent.
+func (t *throttle) undoPublish() {
+	t.tries--
+	t.endWaits()
+}
+
+// assumeClass sets the class of a publish that another pacer has begun.
+func (t *throttle) assumeClass(c Class) { t.lastClass = c }
+
+// recordSuccess forgets all failures.
+func (t *throttle) recordSuccess() {
+	t.lastError = 0
+	t.endFailures()
+}
+
+// recordFailure records an error reply, or a missing reply. A publish that was
+// cut short begins no series of failures.
+func (t *throttle) recordFailure(reply Reply, wasCutShort bool, now time.Time) {
+	if !wasCutShort {
+		t.failingSince = t.seriesStart(now)
+	}
+	if reply.Answered() {
+		t.lastError = toSeconds(now)
+	}
+}
+
+// seriesStart returns the start of the series to which a failure now belongs.
+func (t *throttle) seriesStart(now time.Time) instant {
+	// Two tries of a notification are at most an hour apart (see
+	// Policy.minRetryWait). An older error belongs to an earlier notification.
+	isOver := t.tries == 1 && now.Sub(t.lastError.Time()) > time.Hour
+	if t.failingSince == 0 || isOver {
+		return toInstant(now)
+	}
+	return t.failingSince
+}
+
+// endFailures ends the series of failures, which lengthens the waits.
+func (t *throttle) endFailures() { t.failingSince = 0 }
+
+// resetTries begins the count for a new notification.
+func (t *throttle) resetTries() { t.tries = 0 }
+
+// restartTries lets the publish in flight count as the first try, so that the
+// waits between tries begin anew.
+func (t *throttle) restartTries() {
+	t.tries = 1
+	t.endFailures()
+}
+
+// shortenBackoff lets the next try be repeated soon if it fails.
+func (t *throttle) shortenBackoff() { t.tries = min(t.tries, 1) }
