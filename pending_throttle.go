@@ -9,29 +9,32 @@ import (
 // This file contains the waits that earlier publishes cause.
 
 // A throttle spaces the publishes to one device. Each publish begins a pause,
-// and its failure begins one of three further waits:
+// and its failure begins one of four further waits:
 //
-//	wait           follows                          length
-//	pause          each publish                     ServiceTraits.Interval
-//	retry          a failure, such as a timeout     Account.retryWait
-//	block          an error that blames the device  Account.retryWait
-//	service block  policy-violation after an error  Account.temporaryBlock
+//	wait     follows                               length
+//	pause    each publish                          ServiceTraits.Interval
+//	retry    a failure, such as a timeout          Account.retryWait
+//	block    an error that blames the device       Account.retryWait
+//	hold     such an error that drops the alert    Account.retryWait
+//	service  policy-violation after another error  Account.temporaryBlock
 //
-// The next publish begins when its waits are over. Nothing lengthens a wait,
-// and only these events end it early:
+// The last one outwaits a service block, during which the push service refuses
+// the device. The next publish begins when its waits are over. Nothing
+// lengthens a wait, and only these events end it early:
 //
-//	event                    pause     retry     block     service block
-//	more urgent stanzas      ends      ends      ends      ends
-//	a flush                  ends      ends      ends      ends
-//	a restart                          ends      ends      ends
-//	a recent alert                     shortens  shortens
-//	no notification is left            ends
-//	the app enables push                         ends
-//	the same, with a change                      ends      becomes a retry
-//	a shorter Interval       shortens
+//	event                  pause     retry     block     hold      service
+//	more urgent stanzas    ends      ends      ends      ends      ends
+//	a flush                ends      ends      ends      ends      ends
+//	a restart                        ends      ends      ends      ends
+//	a recent alert                   shortens  shortens
+//	nothing is left                  ends
+//	a repeated enable                          ends      ends
+//	a changed enable                           ends      ends      is a retry
+//	a shorter Interval     shortens                      shortens
 //
 // There is no pause before a call, or after a publish that was too big or that
 // the host has delayed. A retry that ends within the pause counts as a block.
+// Account.limitRetryWait says how far a recent alert shortens a wait.
 // Engine.Close usually does not flush after an error reply; see flushOptions.
 //
 // The throttle keeps deadlines, instead of computing them from the waiting
@@ -40,7 +43,7 @@ import (
 //
 // A zero time means that there is no such wait or event.
 type throttle struct {
-	pausedUntil instant // the end of the pause, or of a block if that is later
+	pausedUntil instant // the end of the pause, or of a later block or hold
 	retryAt     instant // the end of the wait after a failure
 
 	lastPublish  instant     // when the last publish began
@@ -54,7 +57,7 @@ type throttle struct {
 }
 
 // isBlocked reports whether the wait after a failure holds all notifications
-// back. So does a retry that ends within the pause.
+// back, as a block and a hold do.
 func (t *throttle) isBlocked() bool { return t.retryAt != 0 && t.retryAt <= t.pausedUntil }
 
 // pauseCause returns the cause of the wait that ends at t.pausedUntil.
@@ -103,7 +106,7 @@ type retryPlan struct {
 	minWait time.Duration // a recent alert cannot shorten the wait below this
 }
 
-// A retryKind is one of the three waits that can follow a failure.
+// A retryKind is one of the waits that end with another try.
 type retryKind uint8
 
 const (
@@ -124,6 +127,15 @@ func (t *throttle) planRetry(now time.Time, plan retryPlan) {
 	}
 }
 
+// planHold begins the wait after an error that has dropped the notification.
+//
+// Limit: A new alert then waits until the hold ends, for up to an hour, because
+// an early try could be dropped too.
+func (t *throttle) planHold(now time.Time, wait time.Duration) {
+	t.pausedUntil = max(t.pausedUntil, toInstant(now.Add(wait)))
+	t.retryAt = toInstant(now) // isBlocked is true, but there is no retry to shorten
+}
+
 // This part ends the waits early, in the order of the table above.
 
 // endWaits ends all waits.
@@ -135,14 +147,15 @@ func (t *throttle) endWaits() {
 // endPause ends the pause after the last publish.
 func (t *throttle) endPause() { t.pausedUntil = 0 }
 
-// endRetryWait ends the wait after a failure. A block continues as a pause.
+// endRetryWait ends the wait after a failure. A block or a hold continues as a
+// pause.
 func (t *throttle) endRetryWait() {
 	t.retryAt = 0
 	t.serviceBlocks = false
 }
 
-// restart ends the wait after a failure. A pause or a block lasts for at most
-// one more interval.
+// restart ends the wait after a failure. The pause lasts for at most one more
+// interval.
 //
 // Limit: A restart forgets a service block, also if its alert was read and no
 // retry is left. The next try can then lengthen it.
@@ -169,23 +182,37 @@ const newAlertWait = 150 * time.Second
 // For example, a message arrives after six hours of errors. It is tried at
 // once, or newAlertWait after the last try. Further tries follow after 2.5, 5,
 // 15 and 45 minutes, until the usual wait is the shorter one.
+//
+// Limit: If no reply has shown a service block yet, an early try can meet that
+// block and lengthen it.
 func (a *Account) limitRetryWait(r *registration, minWait time.Duration) {
-	t := &r.pace.throttle
-	switch newest := r.pace.waiting.latestAlert(); {
-	case newest == 0: // only wake-ups wait
-	case t.lastPublish == 0: // the publish was inherited, and its wait is short
-	case t.serviceBlocks: // a try could lengthen that block
-	case t.isBlocked() && a.isNearlyDisabled(r): // a try could disable r
-	case t.tries == 0:
-		// Limit: If the failed alert was dropped or read, a new one waits until
-		// the block ends, for up to an hour. An early try could be dropped too,
-		// or meet a service block that no reply has shown yet.
-	default:
-		age := time.Duration(t.lastPublish - newest) // negative if it has not been tried
-		limit := max(2*age, newAlertWait, a.policy.RetryMin, minWait)
-		limit = limit.Truncate(time.Millisecond) // see jitter
-		t.shortenRetry(limit, a.policy.traits(r).Interval)
+	newest := r.pace.waiting.latestAlert()
+	if newest == 0 || !a.mayRetryEarly(r) {
+		return
 	}
+	t := &r.pace.throttle
+	age := time.Duration(t.lastPublish - newest) // negative if it has not been tried
+	limit := max(2*age, newAlertWait, a.policy.RetryMin, minWait)
+	if t.tries == 0 && r.usesFpush() {
+		// The failed alert was read, so no retry has shown whether its error has
+		// begun a service block. The extra minute is for the time of the reply.
+		limit = max(limit, fpushBlock+time.Minute)
+	}
+	limit = limit.Truncate(time.Millisecond) // see jitter
+	t.shortenRetry(limit, a.policy.traits(r).Interval)
+}
+
+// mayRetryEarly reports whether a recent alert may shorten the wait of r.
+func (a *Account) mayRetryEarly(r *registration) bool {
+	switch t := &r.pace.throttle; {
+	case t.lastPublish == 0: // the publish was inherited, and its wait is short
+		return false
+	case t.serviceBlocks: // a try could lengthen that block
+		return false
+	case t.isBlocked():
+		return !a.isNearlyDisabled(r) // a try could disable r
+	}
+	return true
 }
 
 // keptWait returns how much of the wait after a transient failure remains even
@@ -231,9 +258,9 @@ func (t *throttle) cancelRetry() {
 	}
 }
 
-// recordEnable ends a block and its pause, because the client may have
-// corrected the cause. Only a changed request can have a new token, which the
-// push service does not block.
+// recordEnable ends a block or a hold, and its pause, because the client may
+// have corrected the cause. Only a changed request can have a new token, which
+// the push service does not block.
 func (t *throttle) recordEnable(isChanged bool) {
 	t.serviceBlocks = t.serviceBlocks && !isChanged
 	if t.isBlocked() && !t.serviceBlocks {

@@ -99,7 +99,7 @@ func TestChatDuringOutage(t *testing.T) {
 
 // blockingService fails once, and then blocks the token for ten minutes, as
 // fpush does. After a publish in the second half of the block, twenty minutes
-// remain (fpush-tokenblocker, src/lib.rs).
+// remain, which is twice fpush's default (fpush-tokenblocker, src/config.rs).
 type blockingService struct {
 	mu         sync.Mutex
 	start, end time.Time

@@ -54,7 +54,7 @@ func TestNewAlertAfterRefusals(t *testing.T) {
 		"usual case":      {want: 150 * time.Second},
 		"longer pause":    {policy: Policy{MinInterval: 4 * time.Minute}, want: 4 * time.Minute},
 		"nearly disabled": {policy: Policy{MaxRefusals: 2}},
-		"old one is read": {isRead: true},
+		"old one is read": {isRead: true, want: 150 * time.Second},
 	} {
 		a := newTold(t, &c.policy, registered("n1")...)
 		waits := a.failFor(50*time.Minute, Reply{Type: "auth", Condition: "forbidden"})
