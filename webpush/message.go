@@ -41,12 +41,14 @@ type message struct {
 
 // messages returns the messages for a notification: summaries if the client
 // supports them, and otherwise a message for each stanza in the notification.
+// Calls and their ends come first, so that they neither wait for texts nor fail
+// with them. They keep their order, so an old end does not follow a new call.
 func messages(n *push.Notification) []message {
 	if isSummary(n) {
 		return summaries(n)
 	}
 	keys := keysOf(n)
-	var all []message
+	var calls, others []message
 	for _, part := range n.Split() {
 		m := message{class: part.Class, callEnd: part.CallEnd, keys: keys, content: emptyEnvelope}
 		m.pressing = n.Class == push.ClassUrgent || n.CallEnd
@@ -66,9 +68,13 @@ func messages(n *push.Notification) []message {
 				}
 			}
 		}
-		all = append(all, m)
+		if m.class == push.ClassUrgent || m.callEnd || m.callID != "" {
+			calls = append(calls, m)
+		} else {
+			others = append(others, m)
+		}
 	}
-	return all
+	return append(calls, others...)
 }
 
 // keysOf returns the device's keys, or nil if the client sent none.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"os/exec"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -469,4 +470,40 @@ func FuzzParseKey(f *testing.F) {
 		require.NoError(t, err)
 		require.Equal(t, k.Public(), same.Public())
 	})
+}
+
+// With Push 2.0, each stanza has a request of its own, and the first failure
+// ends the publish.
+func TestCallsPrecedeTexts(t *testing.T) {
+	const text = `<body>Thursday</body>`
+	again := strings.Replace(propose, "call1", "call2", 1)
+	words := regexp.MustCompile(`Thursday|propose|retract`)
+	for name, c := range map[string]struct {
+		received, waiting []string
+		last, want        string
+	}{
+		"a call":  {nil, []string{text}, propose, "propose Thursday"},
+		"its end": {[]string{propose}, []string{text}, retract, "propose retract Thursday"},
+		"a call after an end": {
+			[]string{propose}, []string{text, retract}, again, "propose retract propose Thursday",
+		},
+	} {
+		request := func(d *device.Device) string { return enable2(elsewhere, "important", whole(d)) }
+		withRequest(t, push.Config{}, request, func(t *testing.T, b *webClient) {
+			for _, content := range c.received {
+				b.hears("paris", content)
+			}
+			b.serviceFails()
+			for _, content := range c.waiting {
+				b.hears("paris", content)
+			}
+			b.serviceAnswers()
+			b.hears("paris", c.last)
+			var got []string
+			for _, m := range b.acceptedAfter(time.Hour) {
+				got = append(got, words.FindString(read(t, b.device, m.body)))
+			}
+			assert.Equal(t, c.want, strings.Join(got, " "), name)
+		})
+	}
 }

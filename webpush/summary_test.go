@@ -49,6 +49,14 @@ func withWebClient(t *testing.T, policy push.Policy, test func(*testing.T, *webC
 
 // withWebClientOf is like withWebClient, for a server with hooks.
 func withWebClientOf(t *testing.T, cfg push.Config, test func(*testing.T, *webClient)) {
+	withRequest(t, cfg, func(d *device.Device) string { return register(atMozilla, d) }, test)
+}
+
+// withRequest is like withWebClientOf, for a browser with another request.
+func withRequest(
+	t *testing.T, cfg push.Config, request func(*device.Device) string,
+	test func(*testing.T, *webClient),
+) {
 	n := newPipeNet()
 	synctest.Test(t, func(t *testing.T) {
 		c := &webClient{t: t, device: device.New()}
@@ -57,7 +65,7 @@ func withWebClientOf(t *testing.T, cfg push.Config, test func(*testing.T, *webCl
 		c.publisher, err = webpush.New(n.config(t))
 		require.NoError(t, err)
 		defer c.publisher.Close()
-		c.engine = asleepWith(t, c.publisher, cfg, register(atMozilla, c.device))
+		c.engine = asleepWith(t, c.publisher, cfg, request(c.device))
 		test(t, c)
 	})
 }
