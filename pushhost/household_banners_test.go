@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
 )
 
 type nothingUnread struct{}
@@ -47,4 +48,34 @@ func TestZeroAfterRetraction(t *testing.T) {
 			})
 		})
 	}
+}
+
+// ejabberd's notices of removed lines have no ID, but are not copies.
+// The push service is busy, so the alerts still wait when the notices arrive.
+func TestRemovalsWithoutIDs(t *testing.T) {
+	inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+		h.phone.joinRoom()
+		h.desk.joinRoom()
+		h.phone.Close()
+		toDesk := func(m pushhost.XML) {
+			h.Message(juliet, "", m)
+			h.desk.get(m)
+			h.desk.ackAll()
+		}
+		const line = `<message type="groupchat" from="%s/pedlar" to="%s/desk" id=%q>` +
+			`<body>juliet, buy this</body></message>`
+		const removal = `<message type="groupchat" from=%q to="%s/desk">` +
+			`<retract xmlns="urn:xmpp:message-retract:1" id=%q>` +
+			`<moderated xmlns="urn:xmpp:message-moderate:1"/></retract></message>`
+		h.beginOutage()
+		for _, id := range []string{"1", "2"} {
+			toDesk(pushhost.AddStanzaID(el(line, room, juliet, id), room, "s"+id))
+		}
+		require.NotEmpty(h, h.after(10*time.Second))
+		for _, id := range []string{"1", "2"} {
+			toDesk(el(removal, room, juliet, "s"+id))
+		}
+		h.endOutage()
+		require.Empty(h, h.after(10*time.Minute))
+	})
 }
