@@ -93,11 +93,13 @@ var limits = map[string]limit{
 	},
 	"alert: after a restart, for another client's copy of acknowledged news": {
 		story: "plain open tablet: romeo restart-keep restart",
-		file:  "engine_keep.go",
+		file:  "engine_restore.go",
+		place: "restoreOne",
 	},
 	"alert: after a restart, for an unacknowledged copy from offline storage": {
 		story: "plain out alone: romeo restart login-noack",
-		file:  "engine_keep.go",
+		file:  "engine_restore.go",
+		place: "restoreOne",
 	},
 	"badge: counts a message before the marked one": {
 		story: "siskin out alone: romeo login-noack romeo laptop-marks",

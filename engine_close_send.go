@@ -1,0 +1,165 @@
+package push
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+)
+
+// This file sends the pending notifications during Close.
+
+const (
+	// firstPause is the pause after the first round of sending. It doubles with
+	// each round, up to closePlan.maxPause.
+	firstPause = 250 * time.Millisecond
+	// giveUpAfter is how long Close tries at least, even without progress. The
+	// push service may be restarting at the same time as the server.
+	giveUpAfter = 3 * time.Second
+)
+
+// sendUntil sends the pending notifications, in rounds. It returns true if no
+// work is left, or if the rest probably cannot be sent. It returns false if the
+// time t comes first.
+func (c *closer) sendUntil(t time.Time) (isDone bool) {
+	ctx, stop := context.WithDeadline(c.ctx, t)
+	defer stop()
+	start := time.Now()
+	pause := firstPause
+	lastCount := math.MaxInt // the number of unfinished accounts in the previous round
+	for round := 1; ctx.Err() == nil; round++ {
+		began := time.Now()
+		isIdle := c.e.ops.Len() == 0
+		unfinished, waitsForStore := c.unfinishedAccounts()
+		isStuck := isIdle && !waitsForStore && len(unfinished) >= lastCount
+		if isStuck && c.mayGiveUp() && time.Since(start) > giveUpAfter {
+			return true
+		}
+		lastCount = len(unfinished)
+
+		// A push service that has replied with an error must not get a burst of
+		// tries. It gets one, unless a Keeper lets the next Engine try again.
+		retriesRefused := round == 1 && c.e.keeper == nil
+		c.flush(ctx, unfinished, retriesRefused)
+		if isIdle && len(unfinished) == 0 {
+			return true
+		}
+
+		// A round over very many accounts must leave the processor to the work
+		// that it has started.
+		if c.finishesWithin(ctx, max(pause, 10*time.Since(began))) {
+			return true
+		}
+		pause = min(2*pause, c.plan.maxPause)
+	}
+	return false
+}
+
+// mayGiveUp reports whether Close may stop sending when it makes no progress.
+//
+// If there is a Keeper, it stores the rest. Without one, unsent notifications
+// are lost. So Close gives up only if this Engine has never sent a
+// notification. The host then probably cannot reach any push service.
+func (c *closer) mayGiveUp() bool {
+	d := c.e.dispatcher
+	return c.e.keeper != nil || d.sendFailed.Load() && !d.sendWorked.Load()
+}
+
+// flush sends the pending notifications of the given accounts, and repeats
+// their failed calls of the Store, without waiting for the scheduled times.
+// Afterwards it tries all broken push services again. It stops when ctx ends.
+func (c *closer) flush(ctx context.Context, accounts []*entry, retriesRefused bool) {
+	e := c.e
+	for _, en := range accounts {
+		if ctx.Err() != nil {
+			break
+		}
+		en.shard.mu.Lock()
+		now := e.now()
+		if b := en.backlog; b != nil {
+			b.read.retry.ShortenPause(now)
+			b.write.retry.ShortenPause(now)
+		}
+		e.endReadWait(en, now)
+		// A needless flush would make the stored snapshot outdated.
+		if e.keeper == nil || slices.ContainsFunc(en.regs, (*registration).needsFlush) {
+			en.flush(now, flushOptions{quiet: e.keeper == nil, refused: retriesRefused})
+			en.unchanged = false
+		}
+		e.reschedule(en)
+		en.shard.mu.Unlock()
+	}
+	e.dispatcher.retryNow()
+}
+
+// finishesWithin waits until no work is left, and returns true. It returns
+// false if ctx ends or the given time passes first.
+func (c *closer) finishesWithin(ctx context.Context, limit time.Duration) bool {
+	over := time.After(limit)
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-over:
+			return false
+		case <-c.e.ops.Idle:
+		}
+		if c.e.ops.Len() == 0 && !c.hasUnfinishedAccount() {
+			return true
+		}
+	}
+}
+
+// hasUnfinishedAccount reports whether isUnfinished is true for any account.
+func (c *closer) hasUnfinishedAccount() bool {
+	for en := range c.e.accounts {
+		if c.e.isUnfinished(en) {
+			return true
+		}
+	}
+	return false
+}
+
+// unfinishedAccounts returns the accounts for which isUnfinished is true.
+// waitsForStore reports whether one of them waits for the Store.
+func (c *closer) unfinishedAccounts() (all []*entry, waitsForStore bool) {
+	for en := range c.e.accounts {
+		if c.e.isUnfinished(en) {
+			all = append(all, en)
+			waitsForStore = waitsForStore || en.backlog.hasUnfinished()
+		}
+	}
+	return all, waitsForStore
+}
+
+// isUnfinished reports whether Close must still wait for an account, because it
+// has notifications to send, or waits for the Store.
+func (e *Engine) isUnfinished(en *entry) bool {
+	if en.backlog.hasUnfinished() {
+		return true
+	}
+	now := e.now()
+	for _, r := range en.regs {
+		if r.pace.inFlight() || r.hasMissing() {
+			return true
+		}
+		if len(r.pace.waiting) == 0 || e.dispatcher.hasStoppedSending() {
+			continue
+		}
+		// If there is a Keeper, a delayed notification is left to it.
+		isDelayed := en.isDelayed(r, now) || r.pace.throttle.backsOff(now)
+		if e.keeper == nil || !isDelayed {
+			return true
+		}
+	}
+	return false
+}
+
+// isHandedOver reports whether Close has stored the account, and has nothing
+// more to do for it. A later change would only make its snapshot outdated.
+//
+// Limit: While Store.Update keeps failing for an account, its timers still run.
+// Close can then report the account although the Keeper has it.
+func (e *Engine) isHandedOver(en *entry) bool {
+	return en.isKnownAsKept() && e.dispatcher.hasStoppedSending() && !e.isUnfinished(en)
+}

@@ -1,0 +1,310 @@
+package push
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"reflect"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+	"weak"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/line"
+	"github.com/xmpp-push/push/internal/snapshot"
+	"github.com/xmpp-push/push/internal/storehealth"
+)
+
+// This file restores the accounts from the snapshots that the previous Engine
+// has stored in the Keeper. That begins when the Engine is first used.
+//
+// The comment of restoreOne lists what a restart can still get wrong.
+
+// restoreAfter is how long after New an unused Engine calls startRestore.
+const restoreAfter = time.Second
+
+// restoreProgress describes what restoreAll has done so far.
+type restoreProgress struct {
+	waiting atomic.Bool // there is a Keeper, and startRestore has not been called
+	timer   *time.Timer // calls startRestore, or nil
+
+	// readsAllowed is set when the Engine may read registrations from the
+	// Store. See restoreAll.
+	readsAllowed line.Signal
+
+	restored atomic.Int64 // accounts that were restored with unsent notifications
+	failed   atomic.Int64 // accounts that could not be restored
+	replaced atomic.Int64 // accounts whose snapshots Close may have replaced unread
+	complete atomic.Bool  // the Keeper has returned all snapshots
+}
+
+// planRestore is called by New. It leaves the start to the first use of the
+// Engine, or to a timer.
+func (e *Engine) planRestore() {
+	if e.keeper == nil {
+		e.restoring.allowReads()
+		return
+	}
+	e.ops.Add(1) // for restoreAll
+	e.restoring.waiting.Store(true)
+	e.restoring.timer = time.AfterFunc(restoreAfter, e.startRestore)
+}
+
+// startRestore calls restoreAll, unless it has been called before. It uses a
+// new goroutine if the Keeper can block.
+func (e *Engine) startRestore() {
+	if !e.restoring.waiting.Swap(false) {
+		return
+	}
+	if _, ok := e.keeper.(*MemoryStore); ok {
+		e.restoreAll() // a MemoryStore never blocks
+	} else {
+		go e.restoreAll()
+	}
+}
+
+// allowReads sets readsAllowed.
+func (p *restoreProgress) allowReads() { p.readsAllowed.Set(true) }
+
+// restoreAll restores the accounts from the snapshots in the Keeper. After an
+// error, it tries again until the Engine is closed. The caller must have called
+// e.ops.Add(1). restoreAll takes that back after the first try, because Close
+// does not wait for further ones.
+//
+// An account must be restored before its registrations are read. So the Engine
+// reads no registrations at first, and events have to wait. To limit this
+// delay, the Engine starts to read registrations after Config.StoreTimeout or
+// after the second error, whichever is earlier. If the registrations of an
+// account are read before it is restored, it only adopts the notifications of
+// its snapshot. Its phones can then ring twice. The limit applies even while
+// the Keeper answers steadily, because a longer wait would delay calls.
+func (e *Engine) restoreAll() {
+	timer := time.AfterFunc(e.cfg.StoreTimeout, e.restoring.allowReads)
+	defer timer.Stop()
+	defer e.restoring.allowReads()
+	seen := make(map[string]bool)
+	closing := e.rereadCtx.Done()
+	for n := 1; ; n++ {
+		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
+		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
+		e.restoring.complete.Store(err == nil)
+		switch n {
+		case 1:
+			e.ops.Add(-1)
+		case 2:
+			e.restoring.allowReads()
+		}
+		if err == nil || e.ctx.Err() != nil {
+			for en := range e.accounts { // see mayKeep
+				e.reschedule(en)
+			}
+			return
+		}
+		e.warnInBackground("push: stored notifications cannot be read", "", err)
+		select {
+		case <-time.After(storehealth.Pause(n)):
+		case <-closing: // one try at once, while Close can still use the result
+			closing = nil
+		case <-e.ctx.Done():
+			return
+		}
+	}
+}
+
+// restoreUnseen restores the Engine's accounts that are not in seen, and adds
+// them to it. The argument limit is the time for each snapshot.
+func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error {
+	ctx, cancel := context.WithCancel(e.ctx)
+	defer cancel()
+	timer := time.AfterFunc(limit, cancel)
+	defer timer.Stop()
+	patience := limit + hostcall.CleanupTime
+	reporter := time.AfterFunc(patience, func() { e.logHang(e.hooks.kept.Name, "") })
+	defer reporter.Stop()
+	logged := make(map[string]bool)
+	var skipped atomic.Int64
+	read := hostcall.OnSkipped(ctx, func(account string) {
+		// The snapshot's Host is not known, so the domain decides; see ownsSnapshot.
+		if domain := addr.Domain(account); domain == e.cfg.Host || !isClaimed(domain) {
+			skipped.Add(1)
+		}
+	})
+	for k, err := range e.keeper.Kept(read) {
+		if err != nil {
+			return err
+		}
+		timer.Reset(limit)
+		reporter.Reset(patience)
+		if !seen[k.Account] && e.ownsSnapshot(k, logged) {
+			seen[k.Account] = true
+			e.restoreOne(k)
+		}
+	}
+	e.restoring.failed.Add(skipped.Load())
+	return nil
+}
+
+// restoreOne restores the account of a snapshot.
+//
+// Limit: A restart can still cause a needless alert in these cases:
+//
+//   - At the start, the Keeper has failed twice, or needs longer than
+//     Config.StoreTimeout for all its snapshots. No notification is lost,
+//     because the Engine goes on reading.
+//   - A client enables push before its account is restored. The request does
+//     not wait for the Keeper, because messages would overtake it.
+//   - More than maxHistories accounts have a history, and a queue holds a
+//     message that has never notified and was not reported as unacknowledged.
+//   - The user read the message elsewhere before the restart. The phone stays
+//     silent if the Keeper has the account, or if its restored queue has her
+//     answer or marker.
+//   - The phone acknowledged the message before the restart. Afterwards, the
+//     host takes it from another client's queue, and delivers it again or
+//     stores it offline. Or the phone's restored queue has such a copy, which
+//     came while the phone counted as connected.
+//   - The account had no session at the stop, and the phone does not
+//     acknowledge the copy from offline storage.
+//   - The server was killed during a call that the phone had acknowledged. Even
+//     with KeepAll, that call can ring on, or ring again.
+//
+// After a restart, the unread count can include messages that the phone has
+// fetched.
+func (e *Engine) restoreOne(k Kept) {
+	now := e.now()
+	a, err := RestoreAccount(k.Account, e.policy.Load(), k.State)
+	if err != nil {
+		const message = "push: stored notifications of an account cannot be read"
+		e.warnInBackground(message, k.Account, err)
+		e.restoring.failed.Add(1)
+		return
+	}
+	var eff Effects
+	a.closeRestoredSessions(now, &eff)
+	s := e.shard(k.Account)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	en := s.accounts.Get(k.Account)
+	if en == nil {
+		en = s.addAccount(e, k.Account)
+	}
+	if a.policy != en.policy { // SetPolicy was called meanwhile
+		a.changePolicy(en.policy)
+	}
+	if a.hasUnsent() { // most snapshots have only a history
+		e.restoring.restored.Add(1)
+	}
+	en.stored.exists = true
+	if en.Loaded() { // the Engine may already have made Decisions
+		en.adopt(a, now, &eff)
+	} else {
+		en.replaceWith(a)
+		en.fresh.restored = true
+	}
+	e.applyAndReport(en, now, &eff)
+	if en.fresh.restored && en.hasUnsent() {
+		e.startRead(en)
+	}
+	e.reschedule(en)
+}
+
+// This part decides which Engine restores a snapshot, if the Engines of several
+// domains keep their snapshots in one database.
+
+// ownsSnapshot reports whether e should restore k. logged contains the Hosts
+// whose snapshots e has already reported as left alone.
+//
+// A snapshot belongs to the Host that has kept it. The account's domain does
+// not show that, because one Engine can serve several domains. If this process
+// has no Engine for that Host, the setting may have changed, so the Engine of
+// the account's domain takes over.
+//
+// A snapshot without a Host belongs to the account's domain. If this process
+// has no Engine for that domain, e may be serving it, and takes over.
+func (e *Engine) ownsSnapshot(k Kept, logged map[string]bool) bool {
+	host := snapshot.Host(k.State)
+	domain := addr.Domain(k.Account)
+	switch owner := cmp.Or(host, domain); {
+	case owner == e.cfg.Host:
+		return true
+	case isClaimed(owner):
+		return false
+	case host == "", domain == e.cfg.Host:
+		return true
+	}
+	if !logged[host] {
+		logged[host] = true
+		const text = "push: stored notifications are left to the Engine with another Config.Host"
+		e.record(k.Account, slog.LevelInfo, text, slog.String("host", cutJID(host)))
+	}
+	return false
+}
+
+// keeperClaims contains the open Engines of this process that use a Keeper, by
+// Config.Host. The pointers are weak, so that an Engine that was not closed can
+// still be garbage collected.
+//
+// New uses it to refuse a second Engine for the same Keeper and Host, and
+// ownsSnapshot to leave a snapshot to the Engine that owns it. Otherwise two
+// Engines would send the same notification. The variable is global, because
+// Engines do not know each other, and a Keeper has no method to record a claim.
+var keeperClaims = struct {
+	sync.Mutex
+	of map[string][]weak.Pointer[Engine]
+}{of: make(map[string][]weak.Pointer[Engine])}
+
+// errClaimed is returned by New if another open Engine uses the Keeper for the
+// same Host.
+var errClaimed = errors.New("push: Config.Store is a Keeper that another open Engine uses " +
+	"with the same Host, and both would send the stored notifications; close that Engine " +
+	"first, or give each Engine its own Store, or one that is not a Keeper: " +
+	"struct{ push.Store }{store}")
+
+// claim records that e uses its Keeper, if it has one. It returns an error if
+// another open Engine with the same Host uses the Keeper, because both would
+// send the stored notifications and overwrite each other's snapshots.
+//
+// claim cannot detect Engines of other processes. If several processes with one
+// Host share a database, the operator must separate them, for example with the
+// field Owner of sqlstore's Options.
+func (e *Engine) claim() error {
+	if e.keeper == nil {
+		return nil
+	}
+	host := e.cfg.Host
+	canCompare := reflect.ValueOf(e.keeper).Comparable()
+	keeperClaims.Lock()
+	defer keeperClaims.Unlock()
+	for _, p := range keeperClaims.of[host] {
+		if other := p.Value(); canCompare && other != nil && other.keeper == e.keeper {
+			return errClaimed
+		}
+	}
+	own := weak.Make(e)
+	keeperClaims.of[host] = append(keeperClaims.of[host], own)
+	runtime.AddCleanup(e, func(own weak.Pointer[Engine]) { unclaim(host, own) }, own)
+	return nil
+}
+
+// unclaim removes the claim of the Engine own, if there is one.
+func unclaim(host string, own weak.Pointer[Engine]) {
+	keeperClaims.Lock()
+	defer keeperClaims.Unlock()
+	isOwn := func(p weak.Pointer[Engine]) bool { return p == own }
+	keeperClaims.of[host] = slices.DeleteFunc(keeperClaims.of[host], isOwn)
+	if len(keeperClaims.of[host]) == 0 {
+		delete(keeperClaims.of, host)
+	}
+}
+
+// isClaimed reports whether this process has an open Engine with the given Host
+// and a Keeper.
+func isClaimed(host string) bool {
+	keeperClaims.Lock()
+	defer keeperClaims.Unlock()
+	return len(keeperClaims.of[host]) > 0
+}
