@@ -152,7 +152,7 @@ func (c *closer) queueWrites(ctx context.Context, skipsPause func(*entry) bool) 
 // stored or deleted.
 func (c *closer) needsWrite(en *entry) bool {
 	switch {
-	case en.stored.isDue: // the write has not succeeded yet
+	case en.stored.isDue(): // the write has not succeeded yet
 		return true
 	case c.e.needsSnapshot(en):
 		return !en.isKnownAsKept() && c.e.mayKeep(en)
