@@ -19,10 +19,6 @@ import (
 //  3. Accounts with an outdated snapshot, which can repeat a sent notification.
 //  4. Accounts with only a history; see engine_history.go.
 
-// historyTime is how long Close waits for the Keeper to store any history. If
-// the Keeper stores none, Close gives up on the histories.
-const historyTime = 5 * time.Second
-
 // storeUntil brings the snapshots in the Keeper up to date. It returns at the
 // time t at the latest.
 func (c *closer) storeUntil(t time.Time) {
@@ -30,16 +26,26 @@ func (c *closer) storeUntil(t time.Time) {
 	defer stop()
 	// The histories wait for the other writes, but only for half of the time.
 	othersLeft := c.writeFor(ctx, time.Until(t)/2)
-	left := c.queueHistories(ctx)
+	histories := c.queueHistories(ctx)
 	if othersLeft > 0 {
 		c.writeFor(ctx, time.Until(t))
 		return
 	}
-	// Only histories are left. Close waits for them while they get fewer.
+	c.awaitHistories(ctx, histories)
+}
+
+// historyTime is how long Close waits for a failing Keeper to store any
+// history.
+const historyTime = 5 * time.Second
+
+// awaitHistories waits for the given number of histories, which are the only
+// writes left. They are not worth a long delay of the restart, so it gives up
+// on a Keeper that only fails. A hanging call fails when Close cancels it.
+func (c *closer) awaitHistories(ctx context.Context, left int) {
 	for left > 0 && ctx.Err() == nil {
 		before := left
 		left = c.writeFor(ctx, historyTime)
-		if left >= before {
+		if left >= before && c.e.keeping.hasFailedFor(giveUpAfter, c.e.now()) {
 			return
 		}
 	}
@@ -164,68 +170,110 @@ func (c *closer) needsWrite(en *entry) bool {
 // This part lets Close tell a slow Store from one that hangs or fails.
 
 // minHangTime is how long a call must have run before Close cancels it. It
-// spares a slow Keeper, but is short enough for the writes that begin at
-// handOverAt in a Close of 30 seconds.
-const minHangTime = 4 * time.Second
+// spares a slow Store, but leaves a Close of eight seconds time for a repeat.
+const minHangTime = 5 * time.Second
 
-// cancelHangingKeeps cancels the calls of Keeper.Keep that seem to hang, so
-// that Close can repeat them. After a database's failover, a call on an old
-// connection would otherwise keep its slot for Config.StoreTimeout.
+// hangsAt returns when a Close with the deadline end cancels the running call.
+// That is when the call has used half of the time that was left at its start,
+// so that its repeat has as much. But each call gets minHangTime, and twice the
+// time of the method's latest success.
 //
-// Limit: Close does this only once, because the Keeper may just be slow. If a
-// younger or later call hangs, its account is not stored, and 64 such calls
-// hold up all other accounts. If only histories are left, storeUntil can give
-// up earlier.
+// Limit: A Store that has suddenly become slow loses the work of the cancelled
+// calls. If such a write arrives after its repeat, a phone can ring twice.
 //
-// Limit: A Keeper that has suddenly become slow loses the work of the cancelled
-// calls. If such a write arrives after the next one, a phone can ring twice.
-func (e *Engine) cancelHangingKeeps() {
-	oldest := e.now().Add(-max(e.keeping.patience(), minHangTime))
-	cancelled := 0
+// Limit: A call that hangs in the last five seconds is not repeated, and
+// storeSlots such calls hold up all other accounts. Package sqlstore can need
+// five more seconds to give up a commit (commitGrace).
+func (w *storeWorker) hangsAt(end time.Time) time.Time {
+	return w.began.Add(max(end.Sub(w.began)/2, minHangTime, w.call.speed.patience()))
+}
+
+// watchCalls calls cancelHangingCalls until ctx ends. The argument end is the
+// deadline of Close.
+func (e *Engine) watchCalls(ctx context.Context, end time.Time) {
+	pause := firstPause
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+		began := time.Now()
+		e.cancelHangingCalls(e.now().Add(time.Until(end)))
+		pause = max(firstPause, 10*time.Since(began)) // the calls need the processor too
+	}
+}
+
+// cancelHangingCalls cancels the calls of Store.List and Keeper.Keep that have
+// reached hangsAt. They then fail, and the phases repeat them. After a
+// database's failover, a call on an old connection would otherwise keep its
+// slot for Config.StoreTimeout. The argument end is by the Engine's clock.
+//
+// Other calls go on. A cancelled change of a registration could arrive after a
+// later one, and undo it.
+func (e *Engine) cancelHangingCalls(end time.Time) {
+	now := e.now()
+	cancelled := make(map[string]int) // by method
 	for en := range e.accounts {
 		if en.backlog == nil || en.backlog.worker == nil {
 			continue
 		}
 		w := en.backlog.worker
-		if job, ok := w.job.(*keepJob); ok && w.began.Before(oldest) {
-			job.cancel()
-			cancelled++
+		if w.mayCancel() && !now.Before(w.hangsAt(end)) {
+			w.cancel()
+			cancelled[w.call.hook.Name]++
 		}
 	}
-	if cancelled > 0 {
-		const text = "push: Close has cancelled calls of Keeper.Keep that took too long"
-		e.record("", slog.LevelWarn, text, slog.Int("calls", cancelled))
+	for method, n := range cancelled {
+		text := "push: Close has cancelled calls of " + method + " that took too long"
+		e.record("", slog.LevelWarn, text, slog.Int("calls", n))
 	}
+}
+
+// A callSpeed records how long the latest successful call of a method has
+// taken. It is safe for simultaneous use.
+type callSpeed struct{ took atomic.Int64 }
+
+// record records the duration of a successful call.
+func (s *callSpeed) record(d time.Duration) { s.took.Store(int64(d)) }
+
+// patience returns how long a working Store may need for the next call.
+func (s *callSpeed) patience() time.Duration {
+	return max(2*time.Duration(s.took.Load()), time.Second)
 }
 
 // A keepProgress records the results of Keeper.Keep, so that Close can tell a
 // slow Keeper from a failing one. It is safe for simultaneous use.
 type keepProgress struct {
-	took        atomic.Int64 // the duration of the latest successful call
-	succeededAt atomic.Int64 // the instant of the latest success in Close, or zero
-	failures    atomic.Int64 // the calls that have failed in Close
-}
+	speed callSpeed
 
-// recordDuration records how long a successful call has taken.
-func (p *keepProgress) recordDuration(d time.Duration) { p.took.Store(int64(d)) }
+	// These fields count only the calls that have ended in Close.
+	succeededAt  atomic.Int64 // the instant of the latest success, or zero
+	failingSince atomic.Int64 // the instant of the first failure after that, or zero
+	failures     atomic.Int64
+}
 
 // recordResult records the result of a call during Close.
 func (p *keepProgress) recordResult(now time.Time, err error) {
 	if err != nil {
 		p.failures.Add(1)
+		p.failingSince.CompareAndSwap(0, int64(toInstant(now)))
 		return
 	}
 	p.succeededAt.Store(int64(toInstant(now)))
+	p.failingSince.Store(0)
 }
 
-// patience returns how long a working Keeper may need for its next call.
-func (p *keepProgress) patience() time.Duration {
-	return max(2*time.Duration(p.took.Load()), time.Second)
+// hasFailedFor reports whether a call has failed at least the time d ago, and
+// none has succeeded since.
+func (p *keepProgress) hasFailedFor(d time.Duration, now time.Time) bool {
+	since := instant(p.failingSince.Load())
+	return since != 0 && now.Sub(since.Time()) >= d
 }
 
 // isOnlySlow reports whether the Keeper was still storing at the time end, and
 // has had too few errors to explain the number of unstored accounts.
 func (p *keepProgress) isOnlySlow(end time.Time, unstored int) bool {
-	wasStoring := toInstant(end.Add(-p.patience())) < instant(p.succeededAt.Load())
+	wasStoring := toInstant(end.Add(-p.speed.patience())) < instant(p.succeededAt.Load())
 	return wasStoring && p.failures.Load() < int64(unstored)
 }
