@@ -41,6 +41,9 @@ type fault struct {
 	// pushService.
 	devices int
 	service func(i int) string
+	// family is set if the accounts receive a message only every 12 minutes.
+	// One of these messages arrives when the fault begins.
+	family bool
 	// store is the error of the Store while the fault lasts, and slow is the
 	// time that each of its calls takes.
 	store error
@@ -77,7 +80,9 @@ func always(err error) func(*push.Notification) error {
 const (
 	notAnswering = "PushServiceNotAnswering " + pushService
 	refuses      = "PushServiceRefusesEverything " + pushService
+	failing      = "PushPublishesFailing " + pushService
 	deliverySlow = "PushDeliverySlow " + pushService
+	waitsTooLong = "PushWaitingTooLong " + pushService
 )
 
 var faults = []fault{{
@@ -106,17 +111,17 @@ var faults = []fault{{
 	name:    "a push service has lost its data",
 	devices: 10,
 	publish: always(refusal("cancel", "item-not-found")),
-	rings:   map[time.Duration][]string{7 * time.Minute: {refuses}, 3 * time.Hour: nil},
+	rings:   map[time.Duration][]string{9 * time.Minute: {refuses}, 3 * time.Hour: nil},
 }, {
 	name:    "a push service refuses the server",
 	devices: 12,
 	publish: always(refusal("auth", "forbidden")), lasts: 26 * time.Minute,
-	rings: map[time.Duration][]string{7 * time.Minute: {refuses}, 13 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 28 * time.Minute: nil, 45 * time.Minute: nil},
+	rings: map[time.Duration][]string{9 * time.Minute: {refuses}, 13 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 28 * time.Minute: nil, 45 * time.Minute: nil},
 }, {
 	name:    "a Web Push service refuses the server's token",
 	devices: 12,
 	publish: always(refusal("wait", "not-authorized")), lasts: 26 * time.Minute,
-	rings: map[time.Duration][]string{7 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 45 * time.Minute: nil},
+	rings: map[time.Duration][]string{9 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 45 * time.Minute: nil},
 }, {
 	name:    "a push service does not answer",
 	devices: 10,
@@ -151,7 +156,43 @@ var faults = []fault{{
 		}
 	}(),
 	lasts: 41 * time.Minute,
-	rings: map[time.Duration][]string{40 * time.Minute: {"PushPublishesFailing " + pushService, deliverySlow}, time.Hour: nil},
+	rings: map[time.Duration][]string{40 * time.Minute: {failing, deliverySlow}, time.Hour: nil},
+}, {
+	name:    "a push service tells everybody to wait",
+	devices: 30,
+	publish: always(refusal("wait", "service-unavailable")), lasts: 30 * time.Minute,
+	rings: map[time.Duration][]string{
+		15 * time.Minute: {failing}, 29 * time.Minute: {failing}, time.Hour: nil,
+	},
+}, {
+	name:    "a push service tells a family to wait",
+	devices: 3, family: true,
+	publish: always(refusal("wait", "service-unavailable")), lasts: 30 * time.Minute,
+	rings: map[time.Duration][]string{
+		15 * time.Minute: {waitsTooLong}, 29 * time.Minute: {waitsTooLong}, time.Hour: nil,
+	},
+}, {
+	name:    "a family's push service is not reached",
+	devices: 3, family: true,
+	publish: always(push.ErrNotReached), lasts: 20 * time.Minute,
+	rings: map[time.Duration][]string{15 * time.Minute: {waitsTooLong}, 30 * time.Minute: nil},
+}, {
+	name:    "a push service refuses a family's group message for a minute",
+	devices: 5, family: true,
+	publish: always(refusal("cancel", "internal-server-error")), lasts: time.Minute,
+	rings: map[time.Duration][]string{
+		time.Minute: nil, 2 * time.Minute: nil, 4 * time.Minute: nil, 15 * time.Minute: nil,
+	},
+}, {
+	name:    "two of a family's phones are gone",
+	devices: 5, family: true,
+	publish: func(n *push.Notification) error {
+		if n.Account < user(2) {
+			return refusal("cancel", "item-not-found")
+		}
+		return nil
+	},
+	rings: map[time.Duration][]string{10 * time.Minute: nil, 22 * time.Minute: nil, time.Hour: nil},
 }, {
 	name:    "a push service is slow",
 	devices: 30,
@@ -170,7 +211,7 @@ var faults = []fault{{
 		return nil
 	},
 	lasts: 91 * time.Minute,
-	rings: map[time.Duration][]string{10 * time.Minute: nil, 90 * time.Minute: {"PushWaitingTooLong " + pushService}, 3 * time.Hour: nil},
+	rings: map[time.Duration][]string{10 * time.Minute: nil, 90 * time.Minute: {waitsTooLong}, 3 * time.Hour: nil},
 }, {
 	name:    "a push service no longer knows 40 of 400 devices",
 	devices: 400,
@@ -191,6 +232,11 @@ var faults = []fault{{
 	devices: 30, others: 5,
 	store: errors.New("connection refused"), lasts: 2 * time.Minute,
 	rings: map[time.Duration][]string{4 * time.Minute: nil, 8 * time.Minute: nil, 12 * time.Minute: nil},
+}, {
+	name:    "a family's database hangs for 20 minutes",
+	devices: 5, family: true,
+	slow: 20 * time.Minute, lasts: 5 * time.Minute,
+	rings: map[time.Duration][]string{15 * time.Minute: {"PushStoreFailing"}, 35 * time.Minute: nil},
 }, {
 	name:    "the database takes 1.5 s for each answer",
 	devices: 10, others: 5,
@@ -362,6 +408,10 @@ func (f *fault) run(t *testing.T, used map[string]bool,
 	go func() {
 		defer close(done)
 		begin := time.Now()
+		pause := time.Minute
+		if f.family {
+			pause = 12 * time.Minute
+		}
 		for n := 0; time.Since(begin) < until; n++ {
 			f.useLaptops(t, e, n)
 			for i := range f.devices + f.others {
@@ -377,7 +427,7 @@ func (f *fault) run(t *testing.T, used map[string]bool,
 				}
 				_, _ = e.Handle(t.Context(), push.ArchiveAdded{Account: user(i), Stanza: st})
 			}
-			time.Sleep(time.Minute)
+			time.Sleep(pause)
 		}
 	}()
 	reg := prometheus.NewPedanticRegistry()

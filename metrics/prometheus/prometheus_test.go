@@ -27,8 +27,9 @@ import (
 )
 
 // TestPrometheus starts Prometheus with the rules in alerts.yml, and checks
-// that alerts fire during a fault and end after it. With PUSH_TEST_FULL=1, it
-// also checks an alert that fires only after some minutes.
+// that alerts fire during a fault and end after it. It runs in real time, so it
+// shortens the rules' waits of three minutes, which TestAlerts checks. With
+// PUSH_TEST_FULL=1, it also checks an alert that fires only after a minute.
 func TestPrometheus(t *testing.T) {
 	testenv.Slow(t)
 	if testing.Short() {
@@ -64,9 +65,12 @@ func TestPrometheus(t *testing.T) {
 	t.Cleanup(srv.Close)
 
 	address := freeport.Addr().String()
-	rules, err := filepath.Abs("alerts.yml")
+	text, err := os.ReadFile("alerts.yml")
 	require.NoError(t, err)
 	dir := t.TempDir()
+	rules := filepath.Join(dir, "alerts.yml")
+	sooner := strings.ReplaceAll(string(text), "for: 3m", "for: 3s")
+	require.NoError(t, os.WriteFile(rules, []byte(sooner), 0o600))
 	config := filepath.Join(dir, "prometheus.yml")
 	require.NoError(t,
 		os.WriteFile(
