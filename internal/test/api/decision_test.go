@@ -94,6 +94,25 @@ func TestVerdictWaits(t *testing.T) {
 	}
 }
 
+// TestVerdictWaitsDespiteRemark checks that a rule's remark, here about a
+// missed call, does not hide a delay.
+func TestVerdictWaitsDespiteRemark(t *testing.T) {
+	a := newTold(t, &Policy{DoNotDisturbAllDevices: true}, registered("n1")...)
+	missed := func(id string) *Verdict {
+		ev := offline(id)
+		ev.Stanza.Class = ClassUrgent
+		ev.Stanza.Content = ContentCall
+		call := &Call{ID: id, Action: CallPropose, Sent: a.now.Add(-time.Hour)}
+		ev.Stanza.Details = &Details{Call: call}
+		a.Handle(ev, Facts{Now: a.now}, &a.d)
+		return &a.d.Verdicts[0]
+	}
+	require.Contains(t, missed("c1").Detail, "missed call")
+	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: a.now}, nil)
+	a.Handle(SessionPresence{Session: phoneSession, DoNotDisturb: true}, Facts{Now: a.now}, nil)
+	assert.True(t, missed("c2").Waits())
+}
+
 // TestReusedDecisionDoesNotGrow checks that the next event overwrites the IDs
 // of stanzas in a Decision.
 func TestReusedDecisionDoesNotGrow(t *testing.T) {
