@@ -287,6 +287,6 @@ func TestQuestionsAboutLoad(t *testing.T) {
 		s = startOn(t, store, publish)
 		time.Sleep(time.Minute)
 		ask("Whether the restart lost anything", 0, here,
-			"This server was started. Notifications for 12 users were waiting, and none were lost")
+			"This server was started. Notifications for 12 users were waiting in the database")
 	})
 }
