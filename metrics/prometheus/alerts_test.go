@@ -116,12 +116,17 @@ var faults = []fault{{
 	name:    "a push service refuses the server",
 	devices: 12,
 	publish: always(refusal("auth", "forbidden")), lasts: 26 * time.Minute,
-	rings: map[time.Duration][]string{9 * time.Minute: {refuses}, 13 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 28 * time.Minute: nil, 45 * time.Minute: nil},
+	rings: map[time.Duration][]string{
+		9 * time.Minute: {refuses}, 13 * time.Minute: {refuses}, 25 * time.Minute: {refuses},
+		28 * time.Minute: nil, 45 * time.Minute: nil,
+	},
 }, {
 	name:    "a Web Push service refuses the server's token",
 	devices: 12,
 	publish: always(refusal("wait", "not-authorized")), lasts: 26 * time.Minute,
-	rings: map[time.Duration][]string{9 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 45 * time.Minute: nil},
+	rings: map[time.Duration][]string{
+		9 * time.Minute: {refuses}, 25 * time.Minute: {refuses}, 45 * time.Minute: nil,
+	},
 }, {
 	name:    "a push service does not answer",
 	devices: 10,
@@ -211,7 +216,9 @@ var faults = []fault{{
 		return nil
 	},
 	lasts: 91 * time.Minute,
-	rings: map[time.Duration][]string{10 * time.Minute: nil, 90 * time.Minute: {waitsTooLong}, 3 * time.Hour: nil},
+	rings: map[time.Duration][]string{
+		10 * time.Minute: nil, 90 * time.Minute: {waitsTooLong}, 3 * time.Hour: nil,
+	},
 }, {
 	name:    "a push service no longer knows 40 of 400 devices",
 	devices: 400,
