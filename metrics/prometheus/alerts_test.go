@@ -186,7 +186,7 @@ var faults = []fault{{
 	devices: 5, family: true,
 	publish: always(refusal("cancel", "internal-server-error")), lasts: time.Minute,
 	rings: map[time.Duration][]string{
-		time.Minute: nil, 2 * time.Minute: nil, 4 * time.Minute: nil, 15 * time.Minute: nil,
+		0: nil, time.Minute: nil, 2 * time.Minute: nil, 4 * time.Minute: nil, 15 * time.Minute: nil,
 	},
 }, {
 	name:    "two of a family's phones are gone",
