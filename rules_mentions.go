@@ -149,13 +149,6 @@ func (u *Self) anyNick(match func(nick string) bool) bool {
 // knowsNick reports whether any nickname of the user is known.
 func (u *Self) knowsNick() bool { return u.anyNick(func(string) bool { return true }) }
 
-// hasNick reports whether a nickname, which must be in prepared form, is the
-// user's. The nicknames from the host may not be in prepared form.
-func (c *ChatInfo) hasNick(nick string) bool {
-	is := func(own string) bool { return own != "" && addr.SpelledResource(own) == nick }
-	return is(c.Nick) || slices.ContainsFunc(c.Nicks, is)
-}
-
 // addNick adds a nickname. If u.Nicks is full, addNick adds it to a copy of
 // u.Info, because the original belongs to the host.
 func (u *Self) addNick(nick string) {
