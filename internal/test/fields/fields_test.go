@@ -55,6 +55,9 @@ SessionStatus trace:Writer.Account
 SessionStatus trace:restore
 
 Health        Update.Apply
+Health        Registration.renew Errors Refusals Failing Cause
+Health        MemoryStore.Revive Errors Refusals Failing Disabled Cause
+Health        cluster/jetstream/internal/partition:State.importRegistrations Errors Refusals Failing Disabled Cause
 Health        cluster/jetstream:storeWithHealth
 Health        store/sql:Store.Revive Succeeded
 Health        store/sql:Store.Update
@@ -63,6 +66,9 @@ Health        trace:Reader.account
 Health        trace:Writer.Account
 Health        trace:sameHealth
 Update        Update.Apply
+Update        Engine.queueUpdate Errors Refusals Failing Disabled Cause
+Update        Engine.resetHealth Failing Cause
+Update        store/sql:Store.updateStatement
 
 Features                 Features.Content
 Features                 featuresOf

@@ -70,7 +70,9 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 			}
 			f.Chats = append(f.Chats, c)
 		}
-		decide(f, "replay with all information of the host", d)
+		decide(f, "a rule needs an answer for which the host was not asked; "+
+			"if the rule is about contacts, add its condition to needsContact in "+
+			"account_events.go and to the comment of Contacts, otherwise see Account.Asks", d)
 		f.Chats = append(f.Chats, ChatAnswer{Chat: "unrelated.invalid", Stanza: -1})
 		decide(f, "a rule that depends on the chat was skipped; "+
 			"add its condition to chatMatters in rules_input.go", d)
