@@ -9,6 +9,11 @@
 // for its state or its reasons. Each kind of fault that it finds needs a stated
 // limit in limits_test.go, and a count in testdata.
 //
+// The tests fail for a new kind of fault or a higher count, and print the
+// shortest story. Trace that story, and mend the rule. If the fault has to
+// stay, state its limit, and name that function or section in the table limits.
+// Then write the new counts, and read their diff.
+//
 //	go test -v                 print each kind with its shortest story
 //	go test -update            write the counts
 //	go test -run Story -v -story 'plain open: call hangup'
