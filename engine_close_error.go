@@ -93,8 +93,7 @@ type leftOutHistories struct {
 const compareTime = 20 * time.Millisecond
 
 // removeAccounts removes all accounts from memory. It returns an *UnsentError
-// if anything is lost with them, and otherwise nil. A very long list of losses
-// can make Close overrun its deadline by more than 0.1 seconds.
+// if anything is lost with them, and otherwise nil.
 func (c *closer) removeAccounts() error {
 	e := c.e
 	end := e.now()

@@ -14,7 +14,7 @@ const (
 	// each round, up to closePlan.maxPause.
 	firstPause = 250 * time.Millisecond
 	// giveUpAfter is how long Close tries at least, even without progress. The
-	// push service may be restarting at the same time as the server.
+	// push service or the database may be restarting together with the server.
 	giveUpAfter = 3 * time.Second
 )
 

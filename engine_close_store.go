@@ -10,9 +10,12 @@ import (
 	"github.com/xmpp-push/push/internal/line"
 )
 
-// This file stores the snapshots of accounts during Close.
+// This file stores the snapshots of accounts during Close, and cancels the
+// calls of the Store that hang.
 //
-// The time may not suffice for all accounts. So the writes have this order:
+// At most storeSlots writes run at a time, not counting calls that have hung
+// for Config.StoreTimeout. The time may not suffice for all accounts. So the
+// writes have this order:
 //
 //  1. Accounts with unsent notifications, which would be lost.
 //  2. Accounts whose devices ring, and would miss the end of the call.
