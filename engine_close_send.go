@@ -30,7 +30,7 @@ func (c *closer) sendUntil(t time.Time) (isDone bool) {
 	for round := 1; ctx.Err() == nil; round++ {
 		began := time.Now()
 		isIdle := c.e.ops.Len() == 0
-		unfinished, waitsForStore := c.unfinishedAccounts()
+		unfinished, waitsForStore := c.unfinishedAccounts(math.MaxInt)
 		isStuck := isIdle && !waitsForStore && len(unfinished) >= lastCount
 		if isStuck && c.mayGiveUp() && time.Since(start) > giveUpAfter {
 			return true
@@ -104,26 +104,22 @@ func (c *closer) finishesWithin(ctx context.Context, limit time.Duration) bool {
 			return false
 		case <-c.e.ops.Idle:
 		}
-		if c.e.ops.Len() == 0 && !c.hasUnfinishedAccount() {
+		if c.e.ops.Len() > 0 {
+			continue
+		}
+		if left, _ := c.unfinishedAccounts(1); len(left) == 0 {
 			return true
 		}
 	}
 }
 
-// hasUnfinishedAccount reports whether isUnfinished is true for any account.
-func (c *closer) hasUnfinishedAccount() bool {
+// unfinishedAccounts returns up to limit accounts for which isUnfinished is
+// true. waitsForStore reports whether one of them waits for the Store.
+func (c *closer) unfinishedAccounts(limit int) (all []*entry, waitsForStore bool) {
 	for en := range c.e.accounts {
-		if c.e.isUnfinished(en) {
-			return true
+		if len(all) == limit {
+			break
 		}
-	}
-	return false
-}
-
-// unfinishedAccounts returns the accounts for which isUnfinished is true.
-// waitsForStore reports whether one of them waits for the Store.
-func (c *closer) unfinishedAccounts() (all []*entry, waitsForStore bool) {
-	for en := range c.e.accounts {
 		if c.e.isUnfinished(en) {
 			all = append(all, en)
 			waitsForStore = waitsForStore || en.backlog.hasUnfinished()

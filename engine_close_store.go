@@ -191,13 +191,13 @@ func (w *storeWorker) hangsAt(end time.Time) time.Time {
 	return w.began.Add(max(end.Sub(w.began)/2, minHangTime, w.call.speed.patience()))
 }
 
-// watchCalls calls cancelHangingCalls until ctx ends. The argument end is the
-// deadline of Close.
-func (e *Engine) watchCalls(ctx context.Context, end time.Time) {
+// watchCalls calls cancelHangingCalls until the Engine has stopped. The
+// argument end is the deadline of Close.
+func (e *Engine) watchCalls(end time.Time) {
 	pause := firstPause
 	for {
 		select {
-		case <-ctx.Done():
+		case <-e.ctx.Done():
 			return
 		case <-time.After(pause):
 		}
@@ -222,8 +222,10 @@ func (e *Engine) cancelHangingCalls(end time.Time) {
 			continue
 		}
 		w := en.backlog.worker
-		if w.mayCancel() && !now.Before(w.hangsAt(end)) {
-			w.cancel()
+		mayCancel := w.job != nil && w.call.speed != nil && !w.cancelled
+		if mayCancel && !now.Before(w.hangsAt(end)) {
+			w.cancelled = true
+			w.call.state.Cancel()
 			cancelled[w.call.hook.Name]++
 		}
 	}
@@ -236,9 +238,6 @@ func (e *Engine) cancelHangingCalls(end time.Time) {
 // A callSpeed records how long the latest successful call of a method has
 // taken. It is safe for simultaneous use.
 type callSpeed struct{ took atomic.Int64 }
-
-// record records the duration of a successful call.
-func (s *callSpeed) record(d time.Duration) { s.took.Store(int64(d)) }
 
 // patience returns how long a working Store may need for the next call.
 func (s *callSpeed) patience() time.Duration {
