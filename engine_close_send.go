@@ -9,14 +9,13 @@ import (
 
 // This file sends the pending notifications during Close.
 
-const (
-	// firstPause is the pause after the first round of sending. It doubles with
-	// each round, up to closePlan.maxPause.
-	firstPause = 250 * time.Millisecond
-	// giveUpAfter is how long Close tries at least, even without progress. The
-	// push service or the database may be restarting together with the server.
-	giveUpAfter = 3 * time.Second
-)
+// firstPause is the pause after the first round of sending. It doubles with
+// each round, up to closePlan.maxPause.
+const firstPause = 250 * time.Millisecond
+
+// giveUpAfter is how long Close tries at least, even without progress. The
+// push service or the database may be restarting together with the server.
+const giveUpAfter = 3 * time.Second
 
 // sendUntil sends the pending notifications, in rounds. It returns true if no
 // work is left, or if the rest probably cannot be sent. It returns false if the
@@ -57,12 +56,14 @@ func (c *closer) sendUntil(t time.Time) (isDone bool) {
 
 // mayGiveUp reports whether Close may stop sending when it makes no progress.
 //
-// If there is a Keeper, it stores the rest. Without one, unsent notifications
-// are lost. So Close gives up only if this Engine has never sent a
-// notification. The host then probably cannot reach any push service.
+// A Keeper stores the rest, unless its database hangs. Without a Keeper, unsent
+// notifications are lost. So Close gives up only if this Engine has never sent
+// one. The host then probably cannot reach any push service.
 func (c *closer) mayGiveUp() bool {
-	d := c.e.dispatcher
-	return c.e.keeper != nil || d.sendFailed.Load() && !d.sendWorked.Load()
+	if c.e.keeper != nil {
+		return !c.e.storeHasHung.Load()
+	}
+	return c.e.dispatcher.sendFailed.Load() && !c.e.dispatcher.sendWorked.Load()
 }
 
 // flush sends the pending notifications of the given accounts, and repeats

@@ -43,12 +43,14 @@ const historyTime = 5 * time.Second
 
 // awaitHistories waits for the given number of histories, which are the only
 // writes left. They are not worth a long delay of the restart, so it gives up
-// on a Keeper that only fails. A hanging call fails when Close cancels it.
+// on a Keeper that only fails. A hanging call fails when Close cancels it. If
+// it ignores that, Close gives up after Config.StoreTimeout.
 func (c *closer) awaitHistories(ctx context.Context, left int) {
 	for left > 0 && ctx.Err() == nil {
 		before := left
 		left = c.writeFor(ctx, historyTime)
-		if left >= before && c.e.keeping.hasFailedFor(giveUpAfter, c.e.now()) {
+		isBroken := c.e.keeping.hasFailedFor(giveUpAfter, c.e.now()) || c.e.hooks.keep.Hanging() > 0
+		if left >= before && isBroken {
 			return
 		}
 	}
@@ -59,9 +61,6 @@ func (c *closer) awaitHistories(ctx context.Context, left int) {
 // first. It does not wait for them.
 func (c *closer) queueHistories(ctx context.Context) int {
 	e := c.e
-	if e.keeper == nil {
-		return 0
-	}
 	ranked, isComplete := e.rankHistories(ctx)
 	if !isComplete {
 		c.leftOut.isUnknown = true // an earlier call may have selected all
@@ -80,17 +79,16 @@ func (c *closer) queueHistories(ctx context.Context) int {
 	return len(selected)
 }
 
-const (
-	// passPause is the pause between two passes of writeFor.
-	passPause = 10 * time.Millisecond
-	// unsentRetry is the pause before Close tries again to store an unsent
-	// notification. After the usual pause, a Keeper that has recovered would
-	// spend the remaining time on histories.
-	//
-	// Limit: If the Keeper always refuses hundreds of accounts, these tries can
-	// leave no time for histories.
-	unsentRetry = 100 * time.Millisecond
-)
+// passPause is the pause between two passes of writeFor.
+const passPause = 10 * time.Millisecond
+
+// unsentRetry is the pause before Close tries again to store an unsent
+// notification. After the usual pause, a Keeper that has recovered would
+// spend the remaining time on histories.
+//
+// Limit: If the Keeper always refuses hundreds of accounts, these tries can
+// leave no time for histories.
+const unsentRetry = 100 * time.Millisecond
 
 // writeFor calls queueWrites until no account needs a write, the time limit has
 // passed, or ctx ends. It returns the number of accounts that still need one.
@@ -226,6 +224,8 @@ func (e *Engine) cancelHangingCalls(end time.Time) {
 		if mayCancel && !now.Before(w.hangsAt(end)) {
 			w.cancelled = true
 			w.call.state.Cancel()
+			e.storeHasHung.Store(true)
+			e.storeHealth.MarkFailing(w.call.hook.Name, w.began)
 			cancelled[w.call.hook.Name]++
 		}
 	}
