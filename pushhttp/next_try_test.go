@@ -124,8 +124,8 @@ func TestRetryOutlastsGrace(t *testing.T) {
 	})
 }
 
-// The wait for a retry is longer than a call rings. The call then becomes a
-// missed call, which lasts until the retry.
+// The wait for a retry is longer than the notification lasts. A message then
+// expires, but a call becomes a missed call, which lasts until the retry.
 func TestExpiryBeforeRetry(t *testing.T) {
 	cfg := push.Config{
 		Policy:    push.Policy{RetryMin: 10 * time.Minute, RetryMax: 10 * time.Minute},
@@ -135,11 +135,17 @@ func TestExpiryBeforeRetry(t *testing.T) {
 		call := push.Stanza{ID: "late", Class: push.ClassUrgent, Content: push.ContentCall}
 		s.raise(push.Offline{Account: juliet, Stanza: call})
 		time.Sleep(50 * time.Second)
+		planned := s.plannedTry()
+		assert.NotZero(t, planned)
+		time.Sleep(time.Minute)
+		assert.Equal(t, planned, s.plannedTry())
+	})
+	cfg.Policy.ExpireImportant = 2 * time.Minute
+	withDesk(t, cfg, func(t *testing.T, s *scene) {
+		s.storeOffline("late", juliet, 50*time.Second)
 		assert.Zero(t, s.plannedTry())
 		assert.Contains(t, s.says(latePage), "tries again until the notification expires.")
 		assert.Contains(t, s.says("waiting"), "none before it expires")
 		assert.NotContains(t, s.get("waiting", asData).Body.String(), "next_try_at")
-		time.Sleep(time.Minute)
-		assert.NotZero(t, s.plannedTry())
 	})
 }
