@@ -199,6 +199,22 @@ var faults = []fault{{
 	},
 	rings: map[time.Duration][]string{10 * time.Minute: nil, 22 * time.Minute: nil, time.Hour: nil},
 }, {
+	name:    "twelve users have dead push services of their own",
+	devices: 30,
+	service: func(i int) string {
+		if i < 12 {
+			return fmt.Sprintf("dead%d.example", i)
+		}
+		return pushService
+	},
+	publish: func(n *push.Notification) error {
+		if n.Service != pushService {
+			return refusal("cancel", "remote-server-not-found")
+		}
+		return nil
+	},
+	rings: map[time.Duration][]string{30 * time.Minute: nil},
+}, {
 	name:    "a push service is slow",
 	devices: 30,
 	publish: func(*push.Notification) error {
