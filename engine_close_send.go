@@ -61,7 +61,7 @@ func (c *closer) sendUntil(t time.Time) (isDone bool) {
 // one. The host then probably cannot reach any push service.
 func (c *closer) mayGiveUp() bool {
 	if c.e.keeper != nil {
-		return !c.e.storeHasHung.Load()
+		return !c.e.storeHasHung.Load() || !c.e.storeHealth.IsFailing()
 	}
 	return c.e.dispatcher.sendFailed.Load() && !c.e.dispatcher.sendWorked.Load()
 }
