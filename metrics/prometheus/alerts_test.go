@@ -199,8 +199,8 @@ var faults = []fault{{
 	},
 	rings: map[time.Duration][]string{10 * time.Minute: nil, 22 * time.Minute: nil, time.Hour: nil},
 }, {
-	name:    "twelve users have dead push services of their own",
-	devices: 30,
+	name:    "the own push services of twelve users have never worked",
+	devices: 30, always: true,
 	service: func(i int) string {
 		if i < 12 {
 			return fmt.Sprintf("dead%d.example", i)
