@@ -124,14 +124,18 @@ func TestRetryOutlastsGrace(t *testing.T) {
 	})
 }
 
-// The wait for a retry is longer than the notification lasts. A message then
-// expires, but a call becomes a missed call, which lasts until the retry.
-func TestExpiryBeforeRetry(t *testing.T) {
-	cfg := push.Config{
+// rareRetries returns a Config whose push service is busy, and is tried again
+// only after several minutes.
+func rareRetries() push.Config {
+	return push.Config{
 		Policy:    push.Policy{RetryMin: 10 * time.Minute, RetryMax: 10 * time.Minute},
 		Publisher: failWith(&push.ReplyError{Type: "wait", Condition: "resource-constraint"}),
 	}
-	withDesk(t, cfg, func(t *testing.T, s *scene) {
+}
+
+// A call expires before its retry. It becomes a missed call, which is tried.
+func TestRetryOutlastsCall(t *testing.T) {
+	withDesk(t, rareRetries(), func(t *testing.T, s *scene) {
 		call := push.Stanza{ID: "late", Class: push.ClassUrgent, Content: push.ContentCall}
 		s.raise(push.Offline{Account: juliet, Stanza: call})
 		time.Sleep(50 * time.Second)
@@ -140,12 +144,24 @@ func TestExpiryBeforeRetry(t *testing.T) {
 		time.Sleep(time.Minute)
 		assert.Equal(t, planned, s.plannedTry())
 	})
+}
+
+// The wait for a retry is longer than the messages last.
+func TestExpiryBeforeRetry(t *testing.T) {
+	cfg := rareRetries()
 	cfg.Policy.ExpireImportant = 2 * time.Minute
-	withDesk(t, cfg, func(t *testing.T, s *scene) {
-		s.storeOffline("late", juliet, 50*time.Second)
+	cfg.Policy.Grace = 10 * time.Second
+	hasNoTry := func(t *testing.T, s *scene) {
 		assert.Zero(t, s.plannedTry())
 		assert.Contains(t, s.says(latePage), "tries again until the notification expires.")
 		assert.Contains(t, s.says("waiting"), "none before it expires")
 		assert.NotContains(t, s.get("waiting", asData).Body.String(), "next_try_at")
+	}
+	withDesk(t, cfg, func(t *testing.T, s *scene) {
+		s.raise(push.SessionActive{Session: julietsDesk})
+		s.storeOffline("late", juliet, 30*time.Second)
+		hasNoTry(t, s)
+		s.storeOffline("second", juliet, 20*time.Second)
+		hasNoTry(t, s)
 	})
 }
