@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/message"
 )
 
 // This file determines whether a message in a room mentions the user.
@@ -64,13 +65,13 @@ func (c *chatFacts) findName(st *Stanza) (mentioned Fact, whyUnknown string) {
 	case st.Content == ContentEncrypted && c.skipEncrypted:
 		return FactNo, ""
 	case st.Content == ContentEncrypted:
-		return FactUnknown, detailEncrypted
+		return FactUnknown, message.DetailEncrypted
 	case c.self.NoText, st.text() == "" && !st.mayHideText():
 		return FactNo, ""
 	case !c.self.knowsNick():
-		return FactUnknown, detailNick
+		return FactUnknown, message.DetailNick
 	case st.text() == "": // the host has omitted the text
-		return FactUnknown, detailText
+		return FactUnknown, message.DetailText
 	}
 	return FactNo, ""
 }

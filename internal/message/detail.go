@@ -11,7 +11,29 @@ const (
 	// DetailNotJoined explains ReasonNotMentioned for a room that only other
 	// clients have joined.
 	DetailNotJoined = "nothing is set, and only other clients are in the room"
+
+	// These are further remarks of the rules.
+	DetailAgain     = "told again: the device was back, and is gone without it"
+	DetailMissed    = "missed call: it can no longer ring"
+	DetailContact   = "not known whether the sender is a contact"
+	DetailNick      = "own nickname in the room not known"
+	DetailEncrypted = "encrypted: mention not known"
+	DetailText      = "text not known"
+	DetailSettings  = "chat settings not known"
+	DetailQuietly   = "updates quietly, for the chat has alerted a moment ago"
+	DetailPublic    = "nothing is set, and the room is public"
+	DetailIdentity  = "kind of client not known: settings for some kinds left out"
+
+	// These are the causes of a delay.
+	DetailGrace        = DetailWaits + " for the user is active in another session"
+	DetailInterval     = DetailWaits + " for the chat has alerted a moment ago"
+	DetailNotBefore    = DetailWaits + " for the host said not now"
+	DetailDoNotDisturb = DetailWaits + " for the user does not want to be disturbed"
 )
+
+// DetailWaits is the beginning of Verdict.Detail if the notification is
+// delayed. See Verdict.Waits.
+const DetailWaits = "waits,"
 
 // Place returns Verdict.Detail for a Verdict that explains a later stanza of
 // its event than the first. The inspector finds the stanza by this text.
