@@ -129,7 +129,8 @@ func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error 
 	logged := make(map[string]bool)
 	var skipped atomic.Int64
 	read := hostcall.OnSkipped(ctx, func(account string) {
-		// The snapshot's Host is not known, so the domain decides; see ownsSnapshot.
+		// The snapshot's Host is not known, so the domain decides; see
+		// ownsSnapshot.
 		if domain := addr.Domain(account); domain == e.cfg.Host || !isClaimed(domain) {
 			skipped.Add(1)
 		}

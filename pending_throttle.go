@@ -194,8 +194,9 @@ func (a *Account) limitRetryWait(r *registration, minWait time.Duration) {
 	age := time.Duration(t.lastPublish - newest) // negative if it has not been tried
 	limit := max(2*age, newAlertWait, a.policy.RetryMin, minWait)
 	if t.tries == 0 && r.usesFpush() {
-		// The failed alert was read, so no retry has shown whether its error has
-		// begun a service block. The extra minute is for the time of the reply.
+		// The failed alert was read, so no retry has shown whether its error
+		// has begun a service block. The extra minute is for the time of the
+		// reply.
 		limit = max(limit, fpushBlock+time.Minute)
 	}
 	limit = limit.Truncate(time.Millisecond) // see jitter

@@ -488,7 +488,9 @@ func TestCallsPrecedeTexts(t *testing.T) {
 			[]string{propose}, []string{text, retract}, again, "propose retract propose Thursday",
 		},
 	} {
-		request := func(d *device.Device) string { return enable2(elsewhere, "important", whole(d)) }
+		request := func(d *device.Device) string {
+			return enable2(elsewhere, "important", whole(d))
+		}
 		withRequest(t, push.Config{}, request, func(t *testing.T, b *webClient) {
 			for _, content := range c.received {
 				b.hears("paris", content)

@@ -259,7 +259,10 @@ var faults = []fault{{
 	name:    "a family's database hangs for 20 minutes",
 	devices: 5, family: true,
 	slow: 20 * time.Minute, lasts: 5 * time.Minute,
-	rings: map[time.Duration][]string{15 * time.Minute: {"PushStoreFailing"}, 35 * time.Minute: nil},
+	rings: map[time.Duration][]string{
+		15 * time.Minute: {"PushStoreFailing"},
+		35 * time.Minute: nil,
+	},
 }, {
 	name:    "the database takes 1.5 s for each answer",
 	devices: 10, others: 5,
