@@ -175,12 +175,14 @@ func (c *closer) needsWrite(en *entry) bool {
 const minHangTime = 5 * time.Second
 
 // hangsAt returns when a Close with the deadline end cancels the running call.
-// That is when the call has used half of the time that was left at its start,
-// so that its repeat has as much. But each call gets minHangTime, and twice the
-// time of the method's latest success.
+// That is when the call has used half of the time that was left at its start.
+// But each call gets minHangTime, and twice the time of the method's latest
+// success.
 //
 // Limit: A Store that has suddenly become slow loses the work of the cancelled
-// calls. If such a write arrives after its repeat, a phone can ring twice.
+// calls. An alert is lost if the repeat is too slow as well, and a read has
+// only until closePlan.drainedAt. If a cancelled write arrives after its
+// repeat, a phone can ring twice.
 //
 // Limit: A call that hangs in the last five seconds is not repeated, and
 // storeSlots such calls hold up all other accounts. Package sqlstore can need
@@ -206,9 +208,9 @@ func (e *Engine) watchCalls(end time.Time) {
 }
 
 // cancelHangingCalls cancels the calls of Store.List and Keeper.Keep that have
-// reached hangsAt. They then fail, and the phases repeat them. After a
-// database's failover, a call on an old connection would otherwise keep its
-// slot for Config.StoreTimeout. The argument end is by the Engine's clock.
+// reached hangsAt. They then fail, and are repeated. After a database's
+// failover, a call on an old connection would otherwise keep its slot for
+// Config.StoreTimeout. The argument end is by the Engine's clock.
 //
 // Other calls go on. A cancelled change of a registration could arrive after a
 // later one, and undo it.
@@ -220,9 +222,9 @@ func (e *Engine) cancelHangingCalls(end time.Time) {
 			continue
 		}
 		w := en.backlog.worker
-		mayCancel := w.job != nil && w.call.speed != nil && !w.cancelled
+		mayCancel := w.job != nil && w.call.speed != nil && !w.call.cancelled
 		if mayCancel && !now.Before(w.hangsAt(end)) {
-			w.cancelled = true
+			w.call.cancelled = true
 			w.call.state.Cancel()
 			e.storeHasHung.Store(true)
 			e.storeHealth.MarkFailing(w.call.hook.Name, w.began)

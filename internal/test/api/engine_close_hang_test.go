@@ -77,6 +77,24 @@ func TestCloseRepeatsHangingRead(t *testing.T) {
 	}
 }
 
+// Close cancels a read after its last round of sending, at 7 s. The database
+// returns just in time for the repeat, so the alert is stored.
+func TestCloseRepeatsReadAfterLastRound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		memory := NewMemoryStore()
+		keep(t, memory, juliet, phone)
+		closeAt := time.Now().Add(7 * time.Second)
+		back := make(chan struct{})
+		stalled := &double.Store{Store: memory, Before: double.Hanging(back, "List")}
+		e := newEngine(t, Config{Publisher: accept, Store: stalled.Full()})
+		handle(t, e, offline("m1"))
+		pass(time.Until(closeAt))
+		time.AfterFunc(7600*time.Millisecond, func() { close(back) })
+		assert.NoError(t, closeWithin(t, e, 10*time.Second))
+		assert.Len(t, snapshots(t, memory), 1)
+	})
+}
+
 // The database has a failover when Close has only a history left to store.
 func TestCloseRepeatsHangingHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
