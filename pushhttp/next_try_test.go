@@ -165,3 +165,15 @@ func TestExpiryBeforeRetry(t *testing.T) {
 		hasNoTry(t, s)
 	})
 }
+
+func TestExpiryDuringQuietHours(t *testing.T) {
+	cfg := push.Config{Policy: push.Policy{Expire: time.Hour}, Veto: quietUntil(2 * time.Hour)}
+	withDesk(t, cfg, func(t *testing.T, s *scene) {
+		s.storeOffline("late", juliet, 30*time.Minute)
+		assert.Zero(t, s.plannedTry())
+		for _, path := range []string{latePage, userPage} {
+			assert.Contains(t, s.says(path), "until it expires at 01:00")
+			assert.Contains(t, s.says(path), "quiet hours")
+		}
+	})
+}
