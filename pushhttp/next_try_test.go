@@ -172,7 +172,7 @@ func TestExpiryDuringQuietHours(t *testing.T) {
 		s.storeOffline("late", juliet, 30*time.Minute)
 		assert.Zero(t, s.plannedTry())
 		for _, path := range []string{latePage, userPage} {
-			assert.Contains(t, s.says(path), "quiet hours. The notification expires before")
+			assert.Contains(t, s.says(path), "quiet hours. No try is planned before")
 		}
 	})
 }
