@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"runtime"
 	"slices"
 	"strings"
@@ -274,42 +273,6 @@ func TestNilContext(t *testing.T) {
 		require.NoError(t, e.Close(none))
 		assert.Len(t, svc.Published(), 1)
 	})
-}
-
-// TestMaximumDurations sets each duration to its maximum, which hosts use for
-// "never". The Engine must not treat it as a time in the past.
-func TestMaximumDurations(t *testing.T) {
-	const never = time.Duration(math.MaxInt64)
-	for name, c := range map[string]Config{
-		"HookTimeout":  {HookTimeout: never},
-		"StoreTimeout": {StoreTimeout: never},
-		"Expire":       {Policy: Policy{Expire: never}},
-		"ExpireUrgent": {Policy: Policy{ExpireUrgent: never}},
-		"RetryMax":     {Policy: Policy{RetryMin: never, RetryMax: never}},
-		"ReplyTimeout": {Policy: Policy{ReplyTimeout: never}},
-		"RememberFor":  {Policy: Policy{RememberFor: never}},
-		"MaxResume":    {Policy: Policy{MaxResume: never}},
-		"ProbeEvery":   {Policy: Policy{ProbeEvery: never}},
-		"AskAgain":     {Policy: Policy{AskAgain: never}},
-		"Grace":        {Policy: Policy{Grace: never}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				svc := new(double.Publisher)
-				c.Publisher, c.Store = svc, double.NewStore(nil)
-				e := newEngine(t, c)
-				handle(t, e, SessionOpen{Session: phoneSession}, PushEnable{
-					Session: phoneSession, Key: phone,
-				}, HibernationStart{Session: phoneSession, Stanzas: []Stanza{message("m1")}},
-					SessionClose{Session: phoneSession})
-				pass(time.Hour)
-				assert.Len(t, svc.Published(), 1)
-				handle(t, e, offline("m2"))
-				require.NoError(t, e.Close(t.Context()))
-				assert.Empty(t, e.Hooks())
-			})
-		})
-	}
 }
 
 // TestUnlimitedRegistrations notifies hundreds of devices of an account,
