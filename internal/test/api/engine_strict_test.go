@@ -373,3 +373,22 @@ func TestStrictForgetsSessions(t *testing.T) {
 	handle(t, e, RoomMessage{Account: juliet, Joined: []string{"1023"}, Stanza: message("r1")})
 	require.NoError(t, e.Close(t.Context()))
 }
+
+// Strict remembers a limited number of accounts. It must not call the sessions
+// of the others closed.
+func TestStrictForgetsAccounts(t *testing.T) {
+	e := newEngine(t, Config{Publisher: accept, Strict: true})
+	handle(t, e, SessionOpen{Session: phoneSession})
+	for i := range 9_999 {
+		handle(t, e, Ping{Account: fmt.Sprintf("user%d@example.com", i)})
+	}
+	_, err := e.Handle(t.Context(), PushEnable{
+		Session: SessionID{Account: juliet, ID: "never opened"}, Key: phone,
+	})
+	require.ErrorIs(t, err, ErrMisuse, "10,000 accounts are remembered")
+
+	handle(t, e, Ping{Account: "nurse@example.com"},
+		PushEnable{Session: phoneSession, Key: phone},
+		RoomMessage{Account: juliet, Joined: []string{phoneSession.ID}, Stanza: message("r1")})
+	require.NoError(t, e.Close(t.Context()))
+}
