@@ -168,7 +168,7 @@ func (s *busyServer) InProcessConn() (net.Conn, error) {
 // TestConnectTriesAgain checks that a failed login does not end the start
 // before its time is over.
 func TestConnectTriesAgain(t *testing.T) {
-	o := &server.Options{DontListen: true, NoSigs: true}
+	o := &server.Options{DontListen: true, NoSigs: true, DisableShortFirstPing: true}
 	s, err := server.NewServer(o)
 	require.NoError(t, err)
 	s.Start()

@@ -42,6 +42,10 @@ func Start(t *testing.T, change func(*server.Options)) *server.Server {
 		change(o)
 	}
 	o.AuthTimeout = time.Minute.Seconds()
+	// By default, the server pings two seconds after CONNECT. If the machine has
+	// stalled since, the login gets that PING instead of its PONG, and fails
+	// (nats.go, Conn.sendConnect).
+	o.DisableShortFirstPing = true
 	s, err := server.NewServer(o)
 	require.NoError(t, err)
 	s.Start()
