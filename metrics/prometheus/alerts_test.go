@@ -359,13 +359,6 @@ func (r *alertRules) rings(t *testing.T, series map[string][]string, every time.
 	rings map[time.Duration][]string) {
 	t.Helper()
 	var test strings.Builder
-	fmt.Fprintf(&test,
-		"rule_files: [%s]\nevaluation_interval: %v\ntests:\n- interval: %v\n  input_series:\n",
-		r.file, max(every, 30*time.Second), every) // evaluating takes most of the time
-	for s, values := range series {
-		fmt.Fprintf(&test, "  - {series: '%s', values: '%s'}\n", s, strings.Join(values, " "))
-	}
-	fmt.Fprint(&test, "  promql_expr_test:\n")
 	for at, alerts := range rings {
 		fmt.Fprintf(&test,
 			"  - expr: 'max by (alertname, service) (ALERTS{alertstate=\"firing\"})'\n    eval_time: %s\n    exp_samples:\n", at)
@@ -378,6 +371,22 @@ func (r *alertRules) rings(t *testing.T, series map[string][]string, every time.
 			fmt.Fprintf(&test, "    - {labels: '{%s}', value: 1}\n", labels)
 		}
 	}
+	r.evaluate(t, series, every, test.String())
+}
+
+// evaluate lets promtool apply the rules to the series, and run the given
+// elements of promql_expr_test.
+func (r *alertRules) evaluate(t *testing.T, series map[string][]string, every time.Duration,
+	tests string) {
+	t.Helper()
+	var test strings.Builder
+	fmt.Fprintf(&test,
+		"rule_files: [%s]\nevaluation_interval: %v\ntests:\n- interval: %v\n  input_series:\n",
+		r.file, max(every, 30*time.Second), every) // evaluating takes most of the time
+	for s, values := range series {
+		fmt.Fprintf(&test, "  - {series: '%s', values: '%s'}\n", s, strings.Join(values, " "))
+	}
+	fmt.Fprint(&test, "  promql_expr_test:\n", tests)
 	file := filepath.Join(t.TempDir(), "test.yml")
 	require.NoError(t, os.WriteFile(file, []byte(test.String()), 0o600))
 	out, err := exec.Command(r.tool, "test", "rules", file).CombinedOutput()
