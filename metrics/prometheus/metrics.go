@@ -143,6 +143,9 @@ func (m *Metrics) createSeries() {
 		m.byEvent[name] = m.events.WithLabelValues(name)
 	}
 	m.changes.WithLabelValues(push.ChangeDisabled.String(), push.ReasonErrors.String())
+	m.drops.WithLabelValues(push.ReasonTooOld.String())
+	m.drops.WithLabelValues(push.ReasonRejected.String())
+	m.drops.WithLabelValues(push.ReasonDisabled.String())
 	m.drops.WithLabelValues(push.ReasonNoWayBack.String())
 	for _, s := range m.sources.Services.Listed {
 		m.createReplySeries(m.sources.Services.Name(s))
