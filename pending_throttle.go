@@ -32,8 +32,9 @@ import (
 //	a changed enable                           ends      ends      is a retry
 //	a shorter Interval     shortens                      shortens
 //
-// There is no pause before a call, or after a publish that was too big or that
-// the host has delayed. A retry that ends within the pause counts as a block.
+// An enable that ends a block or a hold also ends the pause. There is no pause
+// before a call, or after a publish that was too big or that the host has
+// delayed. A retry that ends within the pause counts as a block.
 // Account.limitRetryWait says how far a recent alert shortens a wait.
 // Engine.Close usually does not flush after an error reply; see flushOptions.
 //
