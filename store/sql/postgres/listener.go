@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -15,8 +16,9 @@ import (
 )
 
 // Listener receives the changes that other nodes make (LISTEN). It uses a
-// connection of its own. It updates only the cache of the Store. An Engine has
-// its own copy of the registrations, so set Changed too.
+// connection of its own, which does not count towards pool_max_conns. It
+// updates only the cache of the Store. An Engine has its own copy of the
+// registrations, so set Changed too.
 type Listener struct {
 	// URL is the address of the database, in a form that Open accepts. It
 	// must not lead to a connection pooler in transaction mode, which passes on
@@ -36,8 +38,8 @@ type Listener struct {
 	// return. Further notices are handled after that.
 	Changed func(ctx context.Context, account string)
 	// Problem is called with the error of a lost or failed connection. The
-	// Listener connects again by itself. If nil, only a pooler that passes on
-	// no notices is reported, to slog.Default.
+	// Listener connects again by itself. If nil, the Listener warns through
+	// slog.Default when it has been without a connection for eight seconds.
 	Problem func(error)
 }
 
@@ -59,6 +61,9 @@ const (
 	probeTimeout = 2 * time.Second
 	// retryDeaf is the time before the Listener connects again after errDeaf.
 	retryDeaf = time.Minute
+	// warnAfter is the time without a connection after which a Listener without
+	// Problem warns. A restart of PostgreSQL usually takes less.
+	warnAfter = 8 * time.Second
 )
 
 var errDeaf = errors.New("changes by other processes are not heard, because a connection " +
@@ -91,12 +96,22 @@ func (l *Listener) Run(ctx context.Context) error {
 			})
 		}
 	}
+	// The warning has a timer, because one try can take longer than warnAfter.
+	var cause atomic.Value // the text of the latest error
+	cause.Store("the database does not answer")
+	warning := time.AfterFunc(warnAfter, func() {
+		if l.Problem == nil {
+			slog.Warn("postgres: listen: " + cause.Load().(string))
+		}
+	})
+	defer warning.Stop()
 	wait := retryMin
 	for {
-		connected, err := l.listen(ctx, config, callChanged)
+		connected, err := l.listen(ctx, config, warning, callChanged)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
+		cause.Store(err.Error())
 		l.Store.ForgetAll() // without notices, cached data may be outdated
 		if l.Problem != nil {
 			_ = problem.Call("", callTimeout, func() error {
@@ -106,12 +121,11 @@ func (l *Listener) Run(ctx context.Context) error {
 		}
 		if connected {
 			wait = retryMin
+			warning.Reset(warnAfter)
 		}
 		if errors.Is(err, errDeaf) {
 			wait = retryDeaf
-			if l.Problem == nil {
-				slog.Warn("postgres: listen: " + err.Error())
-			}
+			warning.Reset(0)
 		}
 		select {
 		case <-time.After(wait):
@@ -121,20 +135,21 @@ func (l *Listener) Run(ctx context.Context) error {
 	}
 }
 
-// listen connects to the database, and calls callChanged with an empty account.
-// Then it calls callChanged with each account that another node has changed. It
-// returns when the connection is lost.
-func (l *Listener) listen(
-	ctx context.Context, config *pgx.ConnConfig, callChanged func(account string),
-) (connected bool, err error) {
+// listen connects to the database, stops the timer warning, and calls
+// callChanged with an empty account. Then it calls callChanged with each
+// account that another node has changed. It returns when the connection is
+// lost.
+func (l *Listener) listen(ctx context.Context, config *pgx.ConnConfig, warning *time.Timer,
+	callChanged func(account string)) (connected bool, err error) {
 	conn, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
-		return false, err
+		return false, hidePassword(l.URL, err)
 	}
 	defer closeConn(conn)
 	if err := subscribe(ctx, conn, l.Store.Channel()); err != nil {
 		return false, err
 	}
+	warning.Stop()
 	l.Store.ForgetAll()
 	callChanged("")
 	for {

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,6 +21,9 @@ import (
 
 // Open returns a database for a URL or a libpq connection string. See
 // pgx.ParseConfig. Open does not connect. The caller must close the database.
+//
+// The database has up to 16 connections, or fewer if pool_max_conns in the URL
+// says so. The other settings of pgxpool have no effect.
 //
 // If the URL lists several servers, connections go to a server that accepts
 // changes. If no server accepts changes, a standby is used for a second before
@@ -37,13 +39,15 @@ func Open(url string) (*sql.DB, error) {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	db := sql.OpenDB(newConnector(url, config))
-	db.SetMaxOpenConns(16)
-	db.SetMaxIdleConns(16)
+	db.SetMaxOpenConns(connLimit(url))
+	db.SetMaxIdleConns(maxConns)
 	db.SetConnMaxIdleTime(5 * time.Minute)
 	return db, nil
 }
 
 const (
+	// maxConns limits the connections of a database.
+	maxConns = 16
 	// connectTimeout limits how long connecting to one address may take. After
 	// that, the next address of the name, or the next server in the URL, is
 	// tried.
@@ -54,26 +58,10 @@ const (
 	// maxStandbyTime limits how long a connection to a standby is used before
 	// the connector looks for the primary server again.
 	maxStandbyTime = time.Second
+	// unreadyPause is the time between two logins at a server that is starting
+	// or stopping. The server forks and logs for each login that it refuses.
+	unreadyPause = 500 * time.Millisecond
 )
-
-// parse is like pgx.ParseConfig, but connectTimeout applies if the URL has no
-// connect_timeout. Without a limit, an address that does not answer would use
-// up the caller's time, and the next address would never be tried.
-func parse(url string) (*pgx.ConnConfig, error) {
-	config, err := pgx.ParseConfig(url)
-	if err == nil && config.ConnectTimeout == 0 {
-		config.ConnectTimeout = connectTimeout
-	}
-	return config, err
-}
-
-// choosesServer reports whether the user has set target_session_attrs, or asks
-// for sessions that are read-only.
-func choosesServer(url string, config *pgx.ConnConfig) bool {
-	return config.ValidateConnect != nil || strings.Contains(url, "target_session_attrs") ||
-		os.Getenv("PGTARGETSESSIONATTRS") != "" ||
-		config.RuntimeParams["default_transaction_read_only"] != ""
-}
 
 // connector makes the connections of a database.
 type connector struct {
@@ -94,6 +82,28 @@ type connector struct {
 	losses atomic.Int64
 	// pooled is set once a connection has led to a pooler.
 	pooled atomic.Bool
+	// unready is the result of the latest login if the server was starting or
+	// stopping, and otherwise nil.
+	unready atomic.Pointer[refusal]
+}
+
+// A refusal is the error cannot_connect_now (57P03) for a login. For
+// unreadyPause, all further logins get the same error. For as long again, only
+// one of them reaches the server, because each costs up to two connections for
+// each address (sslmode=prefer).
+type refusal struct {
+	err     error
+	at      time.Time
+	retried atomic.Bool
+}
+
+// admit reports whether a login may reach the server now, and counts it.
+func (r *refusal) admit() bool {
+	age := time.Since(r.at)
+	if age >= 2*unreadyPause {
+		return true
+	}
+	return age >= unreadyPause && r.retried.CompareAndSwap(false, true)
 }
 
 func newConnector(url string, config *pgx.ConnConfig) *connector {
@@ -120,6 +130,9 @@ func (c *connector) Close() error {
 // Otherwise callers with less time than connectTimeout would all wait for the
 // same silent address, and the connector would never learn to leave it out.
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
+	if r := c.unready.Load(); r != nil && !r.admit() {
+		return nil, r.err
+	}
 	type result struct {
 		conn driver.Conn
 		err  error
@@ -130,6 +143,11 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		if errors.Is(err, errSilent) {
 			conn, err = c.search()
 		}
+		var unready *refusal
+		if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == "57P03" {
+			unready = &refusal{err: err, at: time.Now()}
+		}
+		c.unready.Store(unready)
 		select {
 		case done <- result{conn, err}:
 		case <-ctx.Done():
@@ -220,7 +238,7 @@ func (c *connector) open(config pgx.ConnConfig,
 	}
 	conn, err := stdlib.GetConnector(config, append(options, c.closeDead())...).Connect(c.ctx)
 	if err != nil {
-		return nil, err
+		return nil, hidePassword(config.ConnString(), err)
 	}
 	if err := c.setUp(conn.(*stdlib.Conn).Conn()); err != nil {
 		_ = conn.Close()
