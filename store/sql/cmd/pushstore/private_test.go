@@ -139,3 +139,28 @@ func marksInFiles(t *testing.T, pattern string) string {
 	}
 	return marksIn(all)
 }
+
+// The command takes these names for files, although they were meant for
+// PostgreSQL. If it has to, it creates such a file, like any other.
+func TestMistypedDatabaseShowsNoPassword(t *testing.T) {
+	for _, database := range []string{
+		`"postgres://xmpp:Tybalt@db/push"`,
+		" postgres://xmpp:Tybalt@db/push",
+		"jdbc:postgresql://db/push?user=xmpp&password=Tybalt",
+		"Server=db;PassWord=Tybalt",
+		"xmpp:Tybalt@db",
+		"x:Tybalt" + strings.Repeat("x", 300) + "@db",
+	} {
+		t.Chdir(t.TempDir())
+		t.Setenv("PUSH_DATABASE", database)
+		for _, name := range []string{"list", "migrate"} {
+			out, err := command(t, name)
+			assert.Contains(t, fmt.Sprint(out, err), "postgres://", database)
+			assert.NotContains(t, fmt.Sprint(out, err), "Tybalt", database)
+		}
+	}
+	for _, file := range []string{"juliet@example.com.db", `C:\juliet@example.com\push.db`} {
+		_, err := command(t, "-database", file, "list")
+		assert.ErrorContains(t, err, file)
+	}
+}
