@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -242,7 +243,7 @@ func (cfg Config) addCluster(o *server.Options) error {
 			continue
 		}
 		if _, port, err := splitAddr(r); err != nil || port <= 0 {
-			return fmt.Errorf("embedded: Config.Routes has %q; an address is host:port", r)
+			return fmt.Errorf("embedded: Config.Routes has %q; an address is host:port", redact(r))
 		}
 		o.Routes = append(o.Routes, &url.URL{Scheme: "nats", Host: r, User: user})
 	}
@@ -338,6 +339,7 @@ func (cfg Config) limitAccount(s *server.Server) error {
 // splitAddr divides an address into host and port. It replaces port 0 by the
 // value with which NATS selects a free port.
 func splitAddr(addr string) (host string, port int, err error) {
+	addr = redact(addr) // an address with a password is invalid in any case
 	host, text, err := net.SplitHostPort(addr)
 	if err != nil {
 		return "", 0, err
@@ -351,6 +353,12 @@ func splitAddr(addr string) (host string, port int, err error) {
 	}
 	return host, int(n), nil
 }
+
+// redact returns addr with "…" in the place of a password. NATS's own
+// configuration has addresses such as nats://user:password@host:6222.
+func redact(addr string) string { return password.ReplaceAllString(addr, ":…@") }
+
+var password = regexp.MustCompile(`(?s):.*@`)
 
 // Conn returns a connection inside the process, for jetstream.Config.Conn.
 // Close closes it.

@@ -58,6 +58,22 @@ func TestStartRefuses(t *testing.T) {
 	}
 }
 
+// An operator copies an address from the configuration of a NATS server.
+func TestErrorsShowNoPassword(t *testing.T) {
+	for _, addr := range []string{"nats://push:Tyb@lt@127.0.0.1:1", "push:Tybalt@host"} {
+		for field, cfg := range map[string]Config{
+			"Config.Listen":  {Listen: addr},
+			"Config.Cluster": {Cluster: addr},
+			"Config.Routes":  {Cluster: "127.0.0.1:0", Routes: []string{addr}},
+		} {
+			cfg.Dir, cfg.Node, cfg.Secret = t.TempDir(), "a", "s"
+			_, err := Start(cfg)
+			require.ErrorContains(t, err, field)
+			assert.NotContains(t, err.Error(), "Tyb")
+		}
+	}
+}
+
 // TestStartDirectoryInUse checks that two servers cannot use the same
 // directory. After the first one is closed, the second one can.
 func TestStartDirectoryInUse(t *testing.T) {
