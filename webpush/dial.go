@@ -192,9 +192,9 @@ func (p *Publisher) connect(ctx context.Context, a netip.AddrPort) (net.Conn, er
 var (
 	errEndpoint = errors.New("the endpoint is not an https address")
 	errService  = errors.New("this server does not use the endpoint's push service")
-	errPrivate  = errors.New(
-		"webpush: the push service's name has no address on the public network",
-	)
+	errPrivate  = errors.New("webpush: the push service has no address on the public network; " +
+		"if it is yours, add its network to Config.Networks " +
+		"(-webpush-network in the example server)")
 	errLongEndpoint = fmt.Errorf("the endpoint is longer than %d bytes", wishes.MaxClientBytes)
 )
 
@@ -281,7 +281,7 @@ func (p *Publisher) checkTarget(ctx context.Context, target string) error {
 	addrs, err := p.resolve(ctx, host)
 	service := strings.TrimSuffix(net.JoinHostPort(host, port), ":443")
 	if err != nil && isLocalName(host) && !p.isListed(service) {
-		return errPrivate
+		return fmt.Errorf("%w, or list it in AllowedServices", errPrivate)
 	}
 	for _, a := range addrs {
 		if !netguard.Allows(p.cfg.Networks, a) {

@@ -111,6 +111,9 @@ func TestLocalNames(t *testing.T) {
 	} {
 		err := p.checkTarget(t.Context(), host+":443")
 		assert.Equal(t, local, errors.Is(err, errPrivate), "%s: %v", host, err)
+		if local { // no entry of Networks helps if only the proxy knows the name
+			assert.ErrorContains(t, err, "AllowedServices")
+		}
 	}
 }
 

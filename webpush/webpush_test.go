@@ -334,6 +334,7 @@ func TestReplies(t *testing.T) {
 		{status: 403, body: "exp claim MUST NOT be more than 24 hours", want: badToken, again: 2},
 		{status: 401, body: "Invalid VAPID token", want: badToken, again: 2},
 		{status: 401, body: "The VAPID token expiration is too long", want: badToken, again: 2},
+		{status: 401, body: "ExpiredSignature", want: badToken, again: 2},
 		{status: 401, body: "VAPID public key mismatch", want: "auth/not-authorized", again: 2},
 		{status: 400, want: "modify/bad-request", again: 2},
 		{status: 429, want: "wait/resource-constraint", again: 2},
@@ -439,6 +440,7 @@ func TestPrivateAddresses(t *testing.T) {
 			})
 			require.Error(t, err)
 			assert.True(t, push.ReplyOf(err).Missing)
+			assert.Contains(t, new(push.Notification).ReplyOf(err).Detail, "Config.Networks")
 			assert.NotContains(t, err.Error(), "/p/1", "the error must not contain the endpoint")
 
 			host := a
@@ -797,11 +799,13 @@ func TestConfig(t *testing.T) {
 		"Dial":     {Works: []any{nil}},
 		"Roots":    {Works: []any{nil}},
 	})
-	valid.Proxy = &url.URL{
-		Scheme: "ftp", User: url.UserPassword("push", "hunter2"), Host: "proxy.example.com",
+	for _, s := range []string{"ftp://push:hunter2@proxy.example.com", "push:hunter2@proxy:3128"} {
+		valid.Proxy, err = url.Parse(s)
+		require.NoError(t, err)
+		_, err = webpush.New(valid)
+		require.ErrorContains(t, err, "Proxy")
+		assert.NotContains(t, err.Error(), "hunter2")
 	}
-	_, err = webpush.New(valid)
-	assert.NotContains(t, err.Error(), "hunter2")
 }
 
 // TestDoubtfulConfig gives New values with which earlier versions have started.
