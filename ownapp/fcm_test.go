@@ -2,6 +2,7 @@ package ownapp
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"strings"
@@ -131,4 +132,16 @@ func TestApplesErrorsThroughFCM(t *testing.T) {
 	}
 	fromGoogle := fcmBodyWithReason("google.rpc.ErrorInfo", 410, "Unregistered")
 	assert.Equal(t, refused(400, "INVALID_ARGUMENT"), fcmError(400, fromGoogle))
+}
+
+// FCM's message blames the server's own token, although the project lacks a key.
+func TestWrongKeyInFirebaseIsNamed(t *testing.T) {
+	err := fcmError(401, []byte(`{"error": {"status": "UNAUTHENTICATED",
+		"message": "Expected OAuth 2 access token",
+		"details": [{"errorCode": "THIRD_PARTY_AUTH_ERROR"}]}}`))
+	reply, ok := errors.AsType[*push.ReplyError](err)
+	require.True(t, ok)
+	assert.Equal(t, "wait", reply.Type, "the device is not at fault")
+	assert.Regexp(t, "THIRD_PARTY_AUTH_ERROR.*APNs or Web Push", reply.Text)
+	assert.NotContains(t, reply.Text, "OAuth")
 }
