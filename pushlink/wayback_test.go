@@ -355,6 +355,40 @@ func TestOwnRecords(t *testing.T) {
 	}
 }
 
+// homeInHostsFile returns a Link on a machine that resolves its own domain to a
+// loopback address, as Debian's /etc/hosts does. Other servers can reach it.
+func (w *world) homeInHostsFile() *Link {
+	a := netip.MustParseAddr("127.0.1.1")
+	w.addAddress(home, a)
+	l := w.newLink(home, func(cfg *Config) {
+		cfg.Networks = []netip.Prefix{netip.MustParsePrefix("127.1.0.0/16")} // of the others
+	})
+	go l.Serve(w.listen(a, 5269))
+	return l
+}
+
+func TestOwnNameInHostsFileWithClosedPort(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.homeInHostsFile()
+		w.remote(service).addFirewall()
+		wantCause(w, l.Check(w.Context(), service), push.ErrNoWayBack, "firewall")
+	})
+}
+
+// The Engine would give up the notification after three times ErrNoWayBack.
+func TestOwnNameInHostsFileWithHangingService(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l, r := w.homeInHostsFile(), w.remote(service)
+		require.NoError(w, publish(l, service))
+		r.answerWith(silence)
+		must(r.streamTo(w.Context(), home, operator)).stream.close(nil)
+		time.Sleep(time.Minute)
+		for hang := time.Now(); time.Since(hang) < 100*time.Second; {
+			wantCause(w, publish(l, service), unanswered, "does not answer")
+		}
+	})
+}
+
 // TestOwnFaultIsNotHidden lets a stranger fail to log in as the service.
 func TestOwnFaultIsNotHidden(t *testing.T) {
 	inWorld(t, func(w *world) {
