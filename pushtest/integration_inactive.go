@@ -1,11 +1,6 @@
 package pushtest
 
-import (
-	"time"
-
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
-)
+import "time"
 
 // This file checks how a server treats an app in the background, which says
 // that it is inactive (XEP-0352).
@@ -64,7 +59,6 @@ func (c *check) holdsMention(room *remoteRoom, limit time.Duration) bool {
 // reports whether the phone gets the text, and yet rings. The phone loses its
 // connection when it has acknowledged the text, or else at the limit.
 func (c *check) ringsForDelivered(limit time.Duration) bool {
-	isText := func(e *element.Element) bool { return peer.BodyOf(e) == bodyText }
 	c.phone.deactivate()
 	defer c.phone.activate()
 	c.server.Route(c.message("juliet", chatState))

@@ -158,6 +158,9 @@ func (p *pushService) serve(iq []byte) [][]byte {
 		p.t.Errorf("an IQ cannot be parsed: %v\n%q", err, iq)
 		return nil
 	}
+	if isReply(e) {
+		return nil
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e.Find("publish") == nil { // another stanza to a remote server

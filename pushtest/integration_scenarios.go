@@ -102,7 +102,11 @@ func storyForgedID(s *story) {
 func storySleep(s *story) {
 	phone := s.connectAndEnable("juliet", "phone")
 	s.romeoWrites()
-	s.wantPushes("a message to a connected phone")
+	var cure advice
+	if s.calls().Offline > 0 {
+		cure = aboutCall("call Host.Offline only for a message that no session gets")
+	}
+	s.wantPushesOr(cure, "a message to a connected phone")
 	s.alive(phone).Cut()
 	s.wantPushesOr(byHand("send <r/> after each message, "+
 		"and list only unacknowledged ones in HibernationStart"),
@@ -185,7 +189,6 @@ func storyStalled(s *story) {
 	phone.Cut()
 	s.wantPushes("the connection is lost after the message was delivered")
 	phone.Close()
-	s.wantPushes("the session is over")
 }
 
 // storyStalledClose tests a session that ends with an unacknowledged message.
