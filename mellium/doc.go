@@ -24,8 +24,8 @@
 // A component must log in again whenever its stream ends, as examples/mellium
 // does. Even a stranger's stanza can make mellium end that stream.
 //
-// When the server stops, end the clients' streams. Then call host.Close, while
-// the publisher still works.
+// When the server stops, end the clients' streams. Then call host.Close. Until
+// it returns, keep routing publishes and their replies, or phones ring twice.
 //
 // # Announce push
 //
@@ -76,6 +76,11 @@
 //	if !heard.Load() {
 //		stream.Conn().Close()
 //	}
+//
+// Also ping a client after you send it a message, unless that is only a chat
+// state, or an earlier ping is unanswered. Otherwise a lost connection or a
+// restart rings the phone for a message that it already has. Mark the ping as
+// answered in c.Received, which is called before the answer is reported.
 //
 // # Route messages
 //

@@ -35,6 +35,8 @@
 //     rings for a message that is lost, and a logged-out phone is silent while
 //     a laptop gets the messages.
 //   - It has no stream management, so Conversations does not use push.
+//   - It pings once a minute, and not after a message. So a lost connection or
+//     a stop can ring a phone for the messages of the last minute.
 //   - It stores no subscription requests, so they wake no phone.
 //   - It reports a room's greeting like any other line, so a phone can ring
 //     when a laptop joins.
