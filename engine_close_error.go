@@ -94,6 +94,9 @@ const compareTime = 20 * time.Millisecond
 
 // removeAccounts removes all accounts from memory. It returns an *UnsentError
 // if anything is lost with them, and otherwise nil.
+//
+// Limit: The deadline does not end this work. Listing the losses of 100,000
+// accounts takes over half a second.
 func (c *closer) removeAccounts() error {
 	e := c.e
 	end := e.now()

@@ -44,8 +44,8 @@ func (c *closer) sendUntil(t time.Time) (isDone bool) {
 			return true
 		}
 
-		// A round over very many accounts must leave the processor to the work
-		// that it has started.
+		// A round over a million accounts takes about a second. It must leave
+		// the processor to the work that it has started.
 		if c.finishesWithin(ctx, max(pause, 10*time.Since(began))) {
 			return true
 		}

@@ -1,6 +1,4 @@
-// Package freeport has moved to internal/test/freeport.
-//
-// The tests of earlier versions of the nested modules import this path. Without
-// a package here, "go mod tidy" would fail in a program that uses such a
-// version together with today's root module.
+// Package freeport lets "go mod tidy" succeed in a program that has an
+// earlier version of a nested module, whose tests import this path. The package
+// is empty, so use internal/test/freeport instead.
 package freeport

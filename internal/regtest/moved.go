@@ -1,6 +1,4 @@
-// Package regtest has moved to internal/test/regtest.
-//
-// The tests of earlier versions of the nested modules import this path. Without
-// a package here, "go mod tidy" would fail in a program that uses such a
-// version together with today's root module.
+// Package regtest lets "go mod tidy" succeed in a program that has an
+// earlier version of a nested module, whose tests import this path. The package
+// is empty, so use internal/test/regtest instead.
 package regtest
