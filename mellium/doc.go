@@ -79,8 +79,12 @@
 //
 // Also ping a client after you send it a message, unless that is only a chat
 // state, or an earlier ping is unanswered. Otherwise a lost connection or a
-// restart rings the phone for a message that it already has. Mark the ping as
+// restart rings the phone for a message that it already has. Ping from a new
+// goroutine, because a handler cannot wait for the answer. Mark the ping as
 // answered in c.Received, which is called before the answer is reported.
+//
+// An answer also confirms the messages that you have sent since its ping. If
+// the connection dies within that round trip, the phone stays silent for them.
 //
 // # Route messages
 //

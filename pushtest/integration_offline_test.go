@@ -87,9 +87,10 @@ func TestIntegrationNamesMistakesOfOfflineStorage(t *testing.T) {
 
 func TestIntegrationAcceptsOfflineStorage(t *testing.T) {
 	for name, h := range map[string]offlineHabits{
-		"as in the guide":   {},
-		"stores only texts": {stores: hasText},
-		"pretends to store": {stores: func(*element.Element) bool { return false }, reports: hasText},
+		"as in the guide":    {},
+		"stores only texts":  {stores: hasText},
+		"routes only bodies": {routesOnlyBody: true},
+		"pretends to store":  {stores: func(*element.Element) bool { return false }, reports: hasText},
 	} {
 		t.Run(name, func(t *testing.T) {
 			failures, _ := runOffline(t, h)
@@ -102,13 +103,6 @@ func TestIntegrationEndsForBouncedReply(t *testing.T) {
 	failures, took := runOffline(t, offlineHabits{bouncesReplies: true})
 	assert.Contains(t, failures, "Router.HandleReply")
 	assert.Less(t, took, 30*time.Second)
-}
-
-func TestPublisherAnswersNoBouncedReply(t *testing.T) {
-	p := &publisherTest{TB: t, answer: accept}
-	replies := p.serve([]byte(`<iq type="set" id="1"/>`))
-	require.Len(t, replies, 1)
-	assert.Empty(t, p.serve(bounce(mustParse("%s", replies[0]))))
 }
 
 // runOffline runs Integration, and returns its failures and its duration.
@@ -131,6 +125,7 @@ type offlineHabits struct {
 	// used. reports selects those for Host.Offline. If nil, stores is used.
 	stores, reports  func(message *element.Element) bool
 	reportsDelivered bool // calls Host.Offline even if a session gets the message
+	routesOnlyBody   bool
 	storesOnlyBody   bool
 	neverPings       bool
 	bouncesReplies   bool
@@ -138,6 +133,10 @@ type offlineHabits struct {
 
 func hasText(message *element.Element) bool       { return message.Find("body") != nil }
 func isNoChatState(message *element.Element) bool { return message.Find("composing") == nil }
+
+func onlyBody(message *element.Element) *element.Element {
+	return message.Without(func(child *element.Element) bool { return child.Name.Local != "body" })
+}
 
 // offlineServer is a server with offline storage.
 type offlineServer struct {
@@ -329,6 +328,9 @@ func (s *offlineServer) route(e *element.Element) {
 		s.service(e.Append(nil))
 		return
 	}
+	if s.routesOnlyBody {
+		e = onlyBody(e)
+	}
 	to := s.recipients(e.Get("to"))
 	switch {
 	case e.Name.Local == "message":
@@ -348,7 +350,7 @@ func (s *offlineServer) route(e *element.Element) {
 	}
 	if len(to) == 0 && s.stores(e) {
 		if s.storesOnlyBody {
-			e = e.Without(func(child *element.Element) bool { return child.Name.Local != "body" })
+			e = onlyBody(e)
 		}
 		s.stored[account] = append(s.stored[account], e)
 	}

@@ -158,7 +158,9 @@ func (p *pushService) serve(iq []byte) [][]byte {
 		p.t.Errorf("an IQ cannot be parsed: %v\n%q", err, iq)
 		return nil
 	}
-	if isReply(e) {
+	// A server may bounce a reply together with its payload (RFC 6120 §8.3.1).
+	// It would bounce an answer to that too, without end.
+	if typ := e.Get("type"); typ == "error" || typ == "result" {
 		return nil
 	}
 	p.mu.Lock()

@@ -189,6 +189,9 @@ func storyStalled(s *story) {
 	phone.Cut()
 	s.wantPushes("the connection is lost after the message was delivered")
 	phone.Close()
+	if n := s.calls(); n.Close < n.Open { // a slow expiry gets more time
+		s.wantPushes("the session is over")
+	}
 }
 
 // storyStalledClose tests a session that ends with an unacknowledged message.

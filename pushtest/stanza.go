@@ -72,13 +72,6 @@ func writeOutline(b *strings.Builder, e *element.Element, indent string) {
 	}
 }
 
-// isReply reports whether e is a result or an error, which a push service does
-// not answer (RFC 6120 §8.2.3). A server may bounce a reply together with its
-// payload (§8.3.1). It would bounce an answer to that too, without end.
-func isReply(e *element.Element) bool {
-	return e.Get("type") == "result" || e.Get("type") == "error"
-}
-
 // reply returns the answer to a publish: a result if payload is empty, and
 // otherwise an error with that payload.
 func reply(iq *element.Element, payload string) []byte {
