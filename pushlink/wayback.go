@@ -221,9 +221,6 @@ func (l *Link) checkPort(ctx context.Context) portCheck {
 		if err == nil {
 			return portCheck{port: t.Port}
 		}
-		if err == errOwnName {
-			return portCheck{}
-		}
 		if t.srvErr != nil { // the records may be right
 			err = fmt.Errorf("DNS does not answer for the SRV records of %s (%w); "+
 				"if it has none: %w", domain, t.srvErr, err)
@@ -232,11 +229,6 @@ func (l *Link) checkPort(ctx context.Context) portCheck {
 	}
 	return portCheck{fault: faults[0]}
 }
-
-// errOwnName means that the records of a name cannot be checked. Debian and
-// cloud-init put a machine's name into /etc/hosts, with a loopback address
-// (Debian Reference §5.1.1).
-var errOwnName = errors.New("the name is that of this machine")
 
 // checkTarget returns nil if t leads to this server.
 func (l *Link) checkTarget(ctx context.Context, t target) error {
@@ -252,9 +244,6 @@ func (l *Link) checkTarget(ctx context.Context, t target) error {
 	allowed := netguard.Select(addrs, t.Port, func(a netip.Addr) bool {
 		return netguard.IsPublic(a) || netguard.Allows(l.cfg.Networks, a)
 	})
-	if len(allowed) == 0 && slices.ContainsFunc(addrs, netip.Addr.IsLoopback) {
-		return errOwnName
-	}
 	if len(allowed) == 0 {
 		return fmt.Errorf("on this machine, DNS has only private addresses for %s; "+
 			"other servers need a public one: %v", t.host(), addrs)

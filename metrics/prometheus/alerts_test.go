@@ -1,6 +1,7 @@
 package pushprometheus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,6 +45,8 @@ type fault struct {
 	// family is set if the accounts receive a message only every 12 minutes.
 	// One of these messages arrives when the fault begins.
 	family bool
+	// pause is the time between an account's messages, if it is not zero.
+	pause time.Duration
 	// store is the error of the Store while the fault lasts, and slow is the
 	// time that each of its calls takes.
 	store error
@@ -462,7 +465,7 @@ func (f *fault) run(t *testing.T, used map[string]bool,
 				}
 				_, _ = e.Handle(t.Context(), push.ArchiveAdded{Account: user(i), Stanza: st})
 			}
-			time.Sleep(pause)
+			time.Sleep(cmp.Or(f.pause, pause))
 		}
 	}()
 	reg := prometheus.NewPedanticRegistry()

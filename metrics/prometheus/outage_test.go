@@ -1,6 +1,7 @@
 package pushprometheus
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"sync"
@@ -18,11 +19,10 @@ import (
 // This file follows the alerts minute by minute through an outage of a push
 // service. Retries become rarer meanwhile, and one alert replaces another.
 
-// An outage begins after some normal load. The tests end at afterRepair.
+// The tests end some time after the repair.
 const (
-	outageBegins = 12 * time.Minute
-	outageLasts  = time.Hour
-	afterRepair  = 40 * time.Minute
+	outageLasts = time.Hour
+	afterRepair = 40 * time.Minute
 )
 
 const anyAlert = `ALERTS{alertstate="firing"}`
@@ -67,6 +67,7 @@ func TestOutageStaysReported(t *testing.T) {
 		"15 phones":                  {devices: 15, family: true, publish: tellsToWait},
 		"30 busy phones":             {devices: 30, publish: tellsToWait},
 		"half of the phones":         {devices: 20, family: true, publish: firstPhonesWait(10)},
+		"half, with few messages":    {devices: 20, pause: 20 * time.Minute, publish: firstPhonesWait(10)},
 		"not reached for 5 minutes":  {devices: 10, publish: notReachedFor(5 * time.Minute)},
 		"not reached for 10 minutes": {devices: 30, publish: notReachedFor(10 * time.Minute)},
 		"not reached for 30 minutes": {
@@ -138,12 +139,13 @@ func expectInOutage(t *testing.T, f fault, queries map[time.Duration]string) {
 	t.Helper()
 	r := ringing(t)
 	f.rings = map[time.Duration][]string{outageLasts + afterRepair: nil}
+	begins := cmp.Or(f.pause, 12*time.Minute) // just before a round of messages
 	var series map[string][]string
-	synctest.Test(t, func(t *testing.T) { series = f.run(t, r.used, outageBegins, time.Minute) })
+	synctest.Test(t, func(t *testing.T) { series = f.run(t, r.used, begins, time.Minute) })
 
 	var tests strings.Builder
 	for at, query := range queries {
-		fmt.Fprintf(&tests, "  - {eval_time: %v, expr: %q}\n", outageBegins+at, query)
+		fmt.Fprintf(&tests, "  - {eval_time: %v, expr: %q}\n", begins+at, query)
 	}
 	r.evaluate(t, series, time.Minute, tests.String())
 }
