@@ -124,7 +124,7 @@ func (l *Link) seemsClosed(o *outgoing) bool {
 	switch {
 	case l.hasConnectedBack(o):
 		return false
-	case w.isClosed, w.own.fault != nil, w.recentRefusal() != nil:
+	case w.isClosed, w.own.isCertain(), w.recentRefusal() != nil:
 		return true
 	}
 	// A firewall that stops only other servers looks like a service that hangs.
@@ -186,12 +186,23 @@ type portCheck struct {
 	port  uint16 // without a fault, the port that leads to this server
 }
 
+// errPrivate is a fault that other servers need not have, because /etc/hosts
+// can hide the public records. Debian and cloud-init list the machine's own name
+// there, with a loopback or a private address (Debian Reference §5.1.1).
+var errPrivate = errors.New("this machine finds only private addresses")
+
+// isCertain reports whether c has found a fault that stops other servers.
+func (c portCheck) isCertain() bool { return c.fault != nil && !errors.Is(c.fault, errPrivate) }
+
 // advice returns the likely reason why another server has not connected back,
 // and the remedy.
 func (c portCheck) advice() error {
 	switch {
-	case c.fault != nil:
+	case c.isCertain():
 		return fmt.Errorf("the other server cannot connect back: %w", c.fault)
+	case c.fault != nil:
+		return fmt.Errorf("the other server has not connected back; check the firewall, "+
+			"and that the domain has a public address; %w", c.fault)
 	case c.port == 0:
 		return errors.New("the other server has not connected back; " +
 			"check this domain's DNS records and the firewall")
@@ -245,8 +256,7 @@ func (l *Link) checkTarget(ctx context.Context, t target) error {
 		return netguard.IsPublic(a) || netguard.Allows(l.cfg.Networks, a)
 	})
 	if len(allowed) == 0 {
-		return fmt.Errorf("on this machine, DNS has only private addresses for %s; "+
-			"other servers need a public one: %v", t.host(), addrs)
+		return fmt.Errorf("%w for %s, perhaps in /etc/hosts: %v", errPrivate, t.host(), addrs)
 	}
 	conn, err := netguard.ConnectFirst(ctx, allowed, l.dial)
 	if err != nil {

@@ -355,30 +355,35 @@ func TestOwnRecords(t *testing.T) {
 	}
 }
 
-// homeInHostsFile returns a Link on a machine that resolves its own domain to a
-// loopback address, as Debian's /etc/hosts does. Other servers can reach it.
-func (w *world) homeInHostsFile() *Link {
-	a := netip.MustParseAddr("127.0.1.1")
-	w.addAddress(home, a)
-	l := w.newLink(home, func(cfg *Config) {
-		cfg.Networks = []netip.Prefix{netip.MustParsePrefix("127.1.0.0/16")} // of the others
-	})
-	go l.Serve(w.listen(a, 5269))
-	return l
+// withOwnNameInHostsFile runs a test on machines whose /etc/hosts gives the
+// Link's domain an address that is not public. Other servers can reach the Link.
+func withOwnNameInHostsFile(t *testing.T, test func(w *world, l *Link)) {
+	for _, address := range []string{"127.0.1.1", "10.0.0.5"} {
+		inWorld(t, func(w *world) {
+			a := netip.MustParseAddr(address)
+			w.addAddress(home, a)
+			l := w.newLink(home, func(cfg *Config) {
+				cfg.Networks = []netip.Prefix{netip.MustParsePrefix("127.1.0.0/16")} // the others
+			})
+			go l.Serve(w.listen(a, 5269))
+			test(w, l)
+		})
+	}
 }
 
 func TestOwnNameInHostsFileWithClosedPort(t *testing.T) {
-	inWorld(t, func(w *world) {
-		l := w.homeInHostsFile()
+	withOwnNameInHostsFile(t, func(w *world, l *Link) {
 		w.remote(service).addFirewall()
-		wantCause(w, l.Check(w.Context(), service), push.ErrNoWayBack, "firewall")
+		wantCause(w, l.Check(w.Context(), service), push.ErrNoWayBack, "check the firewall")
 	})
 }
 
 // The Engine would give up the notification after three times ErrNoWayBack.
 func TestOwnNameInHostsFileWithHangingService(t *testing.T) {
-	inWorld(t, func(w *world) {
-		l, r := w.homeInHostsFile(), w.remote(service)
+	withOwnNameInHostsFile(t, func(w *world, l *Link) {
+		r := w.remote(service, func(cfg *Config) {
+			cfg.Networks = append([]netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, loopback...)
+		})
 		require.NoError(w, publish(l, service))
 		r.answerWith(silence)
 		must(r.streamTo(w.Context(), home, operator)).stream.close(nil)
