@@ -137,12 +137,15 @@ func fcmError(status int, body []byte) error {
 	switch {
 	case reason == "UNREGISTERED":
 		return tokenGone(status, text)
-	case apple != nil:
-		return appleError(cmp.Or(apple.StatusCode, status), apple.Reason)
-	case reason == "THIRD_PARTY_AUTH_ERROR":
+	case reason == "THIRD_PARTY_AUTH_ERROR" && apple == nil:
 		// The message can blame the server's access token instead
 		// (firebase/firebase-admin-node#3215).
 		return tryLater(status, reason+": check the Firebase project's key for APNs or Web Push")
+	case reason == "THIRD_PARTY_AUTH_ERROR" && apple.Reason == "InvalidProviderToken":
+		text = apple.Reason + ": check the Firebase project's key for APNs"
+		return tryLater(cmp.Or(apple.StatusCode, status), text)
+	case apple != nil:
+		return appleError(cmp.Or(apple.StatusCode, status), apple.Reason)
 	case reason == "SENDER_ID_MISMATCH", status == http.StatusBadRequest:
 		// The token may be good, and the project or the payload wrong.
 		return refused(status, text)

@@ -145,3 +145,14 @@ func TestWrongKeyInFirebaseIsNamed(t *testing.T) {
 	assert.Regexp(t, "THIRD_PARTY_AUTH_ERROR.*APNs or Web Push", reply.Text)
 	assert.NotContains(t, reply.Text, "OAuth")
 }
+
+// For a key that exists but is wrong, FCM passes on Apple's answer.
+func TestApplesRefusalOfKeyInFirebaseIsNamed(t *testing.T) {
+	err := fcmError(401, []byte(`{"error": {"details": [{"errorCode": "THIRD_PARTY_AUTH_ERROR"},
+		{"@type": "type.googleapis.com/google.firebase.fcm.v1.ApnsError",
+		"statusCode": 403, "reason": "InvalidProviderToken"}]}}`))
+	reply, ok := errors.AsType[*push.ReplyError](err)
+	require.True(t, ok)
+	assert.Equal(t, "wait/not-authorized", reply.Type+"/"+reply.Condition)
+	assert.Regexp(t, "InvalidProviderToken.*Firebase", reply.Text)
+}
