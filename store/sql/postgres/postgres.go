@@ -29,7 +29,8 @@ import (
 // changes. If no server accepts changes, a standby is used for a second before
 // the other servers are tried again. To choose servers in another way, set
 // target_session_attrs in the URL. A server that has not answered in time is
-// left out until it answers again.
+// left out until it answers again. After a server has said that it is starting
+// or stopping, new connections can fail with that error for up to a second.
 //
 // Behind a connection pooler such as PgBouncer, the database uses no named
 // prepared statements, unless the URL sets default_query_exec_mode.

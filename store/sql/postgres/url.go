@@ -63,6 +63,8 @@ func choosesServer(url string, config *pgx.ConnConfig) bool {
 //	postgres://user:a@b/c?user=d@host/db   the password has a setting's name
 //	postgres://host/db?password=a&b=c      the rest is a setting
 //	password=a b=c                         likewise
+//	postgres://user%3Ab@host/db            the password is in another name
+//	host=user:b@host                       likewise
 func hidePassword(url string, err error) error {
 	if e, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
 		e.ConnString = "…" // pgx does not find each password in it
@@ -76,17 +78,22 @@ func hidePassword(url string, err error) error {
 	return err
 }
 
-var passwordKey = regexp.MustCompile(`(?i)password\s*=`)
+// passwordKey matches the start of a setting that holds a password.
+var passwordKey = regexp.MustCompile(`(?i)(password|pwd)\s*=`)
 
 // plainURL matches a URL that pgx probably divides as the user has meant it.
 //
-// The first alternative is a URL with "@" only in the usual places: after the
-// password, in the name of the database, and in some settings. pgx looks for
-// the password only up to the first "@" or "/" (pgconn, parseURLSettings). The
-// second alternative is a list of key=value, in which no value is a URL.
-var plainURL = regexp.MustCompile(`^postgres(ql)?://([^@/]*@)?[^@/?]*(/[^@?]*|/[^/?:]*)?` +
-	`([?&]([^@&]*|(user|password|host|dbname|options|application_name|ssl\w+)=[^&]*))*$` +
+// pgx takes all before the first "@" for the user and the password, unless a
+// "/" comes first (pgconn, parseURLSettings). That part must not look like a
+// query. A further "@" is usual only in the name of the database, and in some
+// settings that follow it. The last line matches a list of key=value in which
+// no value is a URL.
+var plainURL = regexp.MustCompile(`^postgres(ql)?://([^@/?]*@|[^@/=]*@)?` +
+	`([^@]*|[^@/?]*/[^/?:]*([?&]([^@&]*|` + usualWithAt + `=[^&]*))*)$` +
 	`|^\s*([\w.]+\s*=([^:]|:/?[^/]|:/?$)*)?$`)
+
+// usualWithAt matches the names of the settings whose values often have an "@".
+const usualWithAt = `(user|password|host|dbname|options|application_name|ssl\w+|krb\w+)`
 
 // A misreadError wraps an error whose text can show a part of a password.
 type misreadError struct{ cause error }

@@ -95,6 +95,7 @@ var passwordForms = []struct {
 	{"postgres://xmpp:%s@db:5432", percentEncode, nil},
 	{"postgres://xmpp:%s@db", percentEncode, regexp.MustCompile(`/`)},
 	{"postgres://db/push?user=xmpp&password=%s", percentEncode, regexp.MustCompile(`&.*=`)},
+	{"postgres://db:5432?user=xmpp&password=%s", percentEncode, regexp.MustCompile(`&.*=`)},
 	{"host=db password=%s dbname=push", singleQuote, regexp.MustCompile(`['\s].*=`)},
 	{"host=db password = %s", singleQuote, regexp.MustCompile(`['\s].*=`)},
 }
@@ -165,6 +166,7 @@ func TestMistypedURLsStaySecret(t *testing.T) {
 		"host=db dbname=postgres://xmpp:Tybalt@db/push",
 		"host=db user= password=Tybalt",
 		"host=db;user=xmpp;Password=Tybalt",
+		"host=db;Uid=xmpp;Pwd=Tybalt",
 	} {
 		err := loginError(url)
 		assert.ErrorContains(t, err, "cannot use the URL", url)

@@ -148,6 +148,7 @@ func TestMistypedDatabaseShowsNoPassword(t *testing.T) {
 		" postgres://xmpp:Tybalt@db/push",
 		"jdbc:postgresql://db/push?user=xmpp&password=Tybalt",
 		"Server=db;PassWord=Tybalt",
+		"Server=db;Pwd=Tybalt",
 		"xmpp:Tybalt@db",
 		"x:Tybalt" + strings.Repeat("x", 300) + "@db",
 	} {
