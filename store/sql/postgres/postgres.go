@@ -101,10 +101,8 @@ type refusal struct {
 // admit reports whether a login may reach the server now, and counts it.
 func (r *refusal) admit() bool {
 	age := time.Since(r.at)
-	if age >= 2*unreadyPause {
-		return true
-	}
-	return age >= unreadyPause && r.retried.CompareAndSwap(false, true)
+	isOutdated := age >= 2*unreadyPause
+	return isOutdated || age >= unreadyPause && r.retried.CompareAndSwap(false, true)
 }
 
 func newConnector(url string, config *pgx.ConnConfig) *connector {

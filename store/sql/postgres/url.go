@@ -71,8 +71,9 @@ func hidePassword(url string, err error) error {
 	}
 	// An error of syntax quotes the word at which pgx has stopped.
 	mayQuote := strings.Contains(err.Error(), "failed to parse as") && passwordKey.MatchString(url)
-	// A value can be the next setting, as in "user= password=a".
-	if mayQuote || passwordKey.MatchString(err.Error()) || !plainURL.MatchString(url) {
+	isMisread := !plainURL.MatchString(url) || queryAsUser.MatchString(url)
+	// A value can also be the next setting, as in "user= password=a".
+	if mayQuote || isMisread || passwordKey.MatchString(err.Error()) {
 		return misreadError{err}
 	}
 	return err
@@ -84,16 +85,19 @@ var passwordKey = regexp.MustCompile(`(?i)(password|pwd)\s*=`)
 // plainURL matches a URL that pgx probably divides as the user has meant it.
 //
 // pgx takes all before the first "@" for the user and the password, unless a
-// "/" comes first (pgconn, parseURLSettings). That part must not look like a
-// query. A further "@" is usual only in the name of the database, and in some
-// settings that follow it. The last line matches a list of key=value in which
-// no value is a URL.
-var plainURL = regexp.MustCompile(`^postgres(ql)?://([^@/?]*@|[^@/=]*@)?` +
+// "/" comes first (pgconn, parseURLSettings). A further "@" is usual only in
+// the name of the database, and in some settings that follow it. The last line
+// matches a list of key=value in which no value is a URL.
+var plainURL = regexp.MustCompile(`^postgres(ql)?://([^@/]*@)?` +
 	`([^@]*|[^@/?]*/[^/?:]*([?&]([^@&]*|` + usualWithAt + `=[^&]*))*)$` +
 	`|^\s*([\w.]+\s*=([^:]|:/?[^/]|:/?$)*)?$`)
 
 // usualWithAt matches the names of the settings whose values often have an "@".
 const usualWithAt = `(user|password|host|dbname|options|application_name|ssl\w+|krb\w+)`
+
+// queryAsUser matches a URL without a path whose setting password has an "@".
+// pgx takes the rest of that password for the host.
+var queryAsUser = regexp.MustCompile(`^\w+://[^@/]*[?&]password=[^@/]*@`)
 
 // A misreadError wraps an error whose text can show a part of a password.
 type misreadError struct{ cause error }

@@ -182,6 +182,7 @@ func TestUsualURLsKeepTheirErrors(t *testing.T) {
 		url + "?options=-csearch_path=xmpp":          `"options"`,
 		url + "/":                                    "push/",
 		url + "?application_name=push@a":             refusedLogin,
+		"postgres://xmpp:Tybalt?a=b@db/push":         refusedLogin,
 		"postgres://xmpp:Tybalt@db:54x32/push":       "invalid port",
 		"postgres://xmpp:Tybalt@mistyped/push":       "mistyped",
 		"postgres://xmpp:Tybalt@db,db/a@example.com": refusedLogin,
