@@ -187,11 +187,15 @@ type portCheck struct {
 }
 
 // errPrivate is a fault that other servers need not have, because /etc/hosts
-// can hide the public records. Debian and cloud-init list the machine's own name
-// there, with a loopback or a private address (Debian Reference §5.1.1).
+// can hide the public records. Debian and cloud-init list the machine's own
+// name there, with a loopback or a private address (Debian Reference §5.1.1).
+//
+// Limit: If the public record itself becomes private after the way has worked,
+// the service gets the blame, and its phones ring for each repeat. Of several
+// SRV targets that all fail, only the first one counts.
 var errPrivate = errors.New("this machine finds only private addresses")
 
-// isCertain reports whether c has found a fault that stops other servers.
+// isCertain reports whether c has a fault that /etc/hosts does not explain.
 func (c portCheck) isCertain() bool { return c.fault != nil && !errors.Is(c.fault, errPrivate) }
 
 // advice returns the likely reason why another server has not connected back,
