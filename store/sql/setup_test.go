@@ -49,7 +49,7 @@ func TestListenerHidesPassword(t *testing.T) {
 		Store: d.open(t, nil), Problem: report,
 	}
 	err := l.Run(ctx)
-	assert.ErrorContains(t, err, "cannot use the URL")
+	assert.ErrorContains(t, err, "cannot parse the URL")
 	assert.NotContains(t, err.Error(), "Tybalt")
 }
 

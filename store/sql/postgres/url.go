@@ -105,5 +105,5 @@ type misreadError struct{ cause error }
 func (e misreadError) Unwrap() error { return e.cause }
 func (e misreadError) Error() string { return misreadAdvice }
 
-const misreadAdvice = `cannot use the URL: it must begin with postgres://, and its user and ` +
+const misreadAdvice = `cannot parse the URL: it must begin with postgres://, and its user and ` +
 	`password need %40 for "@" and %2F for "/"; in key=value, put each value in single quotes`

@@ -169,7 +169,7 @@ func TestMistypedURLsStaySecret(t *testing.T) {
 		"host=db;Uid=xmpp;Pwd=Tybalt",
 	} {
 		err := loginError(url)
-		assert.ErrorContains(t, err, "cannot use the URL", url)
+		assert.ErrorContains(t, err, "cannot parse the URL", url)
 		assert.NotContains(t, err.Error(), secret, url)
 	}
 }
