@@ -95,9 +95,9 @@ var plainURL = regexp.MustCompile(`^postgres(ql)?://([^@/]*@)?` +
 // usualWithAt matches the names of the settings whose values often have an "@".
 const usualWithAt = `(user|password|host|dbname|options|application_name|ssl\w+|krb\w+)`
 
-// queryAsUser matches a URL without a path whose setting password has an "@".
-// pgx takes the rest of that password for the host.
-var queryAsUser = regexp.MustCompile(`^\w+://[^@/]*[?&]password=[^@/]*@`)
+// queryAsUser matches a URL without a path whose query has a password with an
+// "@". pgx takes the rest of that password for the host.
+var queryAsUser = regexp.MustCompile(`(?i)^\w+://[^@/]*\?[^@/]*(password|pwd)=[^@/]*@`)
 
 // A misreadError wraps an error whose text can show a part of a password.
 type misreadError struct{ cause error }

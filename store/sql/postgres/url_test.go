@@ -163,6 +163,8 @@ func TestMistypedURLsStaySecret(t *testing.T) {
 		"xmpp:Tybalt@db/push?sslmode=disable",
 		"postgres://xmpp@azure:Tybalt@db/push",
 		"postgres://db/push&password=Tybalt",
+		"postgres://db:5432?sslpassword=a@Tybalt",
+		"postgres://db:5432?user=xmpp;Pwd=a@Tybalt",
 		"host=db dbname=postgres://xmpp:Tybalt@db/push",
 		"host=db user= password=Tybalt",
 		"host=db;user=xmpp;Password=Tybalt",
