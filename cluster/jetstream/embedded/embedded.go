@@ -35,6 +35,9 @@ type Config struct {
 	// Close removes it, so no data survives the process. Only the user of the
 	// process can read the files. On Windows, they inherit the permissions of
 	// Dir instead.
+	//
+	// If Cluster is set, Start refuses a directory with streams that a single
+	// server has used. See "More or fewer servers" in ../README.md.
 	Dir string
 	// Node is the server's name, which must be unique in the cluster. It is
 	// required if Cluster is set. Otherwise the default is "push".
@@ -131,6 +134,10 @@ func start(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := cfg.claimDir(); err != nil {
+		_ = lock.Close()
+		return nil, err
+	}
 	e, err := run(cfg, o, until)
 	if err != nil {
 		_ = lock.Close()
@@ -165,6 +172,41 @@ func lockDir(dir string, until time.Time) (*os.File, error) {
 		}
 		time.Sleep(20 * time.Millisecond) // the other server may be closing
 	}
+}
+
+// claimDir returns an error if a server of a cluster would start with streams
+// that a single server has used. A cluster deletes streams that it does not
+// know (checkForOrphans in server/jetstream_cluster.go), and takes changed ones
+// for good copies.
+//
+// A single server may start in the directory of a cluster, so that the last
+// disk can be rescued. claimDir then leaves a mark there.
+func (cfg Config) claimDir() error {
+	store := filepath.Join(cfg.Dir, server.JetStreamStoreDir)
+	system := filepath.Join(store, server.DEFAULT_SYSTEM_ACCOUNT)
+	mark := filepath.Join(system, "push.single")
+	// See setupMetaGroup in server/jetstream_cluster.go.
+	wasInCluster := exists(filepath.Join(system, "_js_"))
+	// Errors are left to NATS. A full disk must not prevent the start.
+	streams, _ := os.ReadDir(filepath.Join(store, server.DEFAULT_GLOBAL_ACCOUNT, "streams"))
+	switch {
+	case cfg.Cluster == "":
+		if wasInCluster {
+			_ = os.WriteFile(mark, nil, 0o600)
+		}
+	case len(streams) == 0:
+		_ = os.Remove(mark)
+	case !wasInCluster || exists(mark):
+		return fmt.Errorf("embedded: Config.Dir %q was used by a single server, "+
+			"and a cluster would lose registrations; restore a backup into empty folders, "+
+			`as "More or fewer servers" in cluster/jetstream/README.md describes`, cfg.Dir)
+	}
+	return nil
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return !errors.Is(err, os.ErrNotExist)
 }
 
 // options validates cfg and returns the options for NATS.
@@ -239,7 +281,7 @@ func (cfg Config) addCluster(o *server.Options) error {
 	}
 	user := url.UserPassword("push", cfg.Secret)
 	for _, r := range cfg.Routes {
-		if r == cfg.Cluster { // NATS would count this server twice when it needs a majority
+		if r == cfg.Cluster { // the check below counts only other servers
 			continue
 		}
 		if _, port, err := splitAddr(r); err != nil || port <= 0 {

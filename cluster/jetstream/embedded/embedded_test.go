@@ -89,6 +89,56 @@ func TestStartDirectoryInUse(t *testing.T) {
 	second.Close()
 }
 
+func TestClusterRefusesDirectoryOfSingleServer(t *testing.T) {
+	t.Parallel()
+	// In the step "store", a single server creates a stream.
+	for steps, isRefused := range map[string]bool{
+		"single":         false,
+		"cluster single": false,
+		"store":          true,
+		"cluster store":  true,
+	} {
+		t.Run(steps, func(t *testing.T) {
+			t.Parallel()
+			single := Config{Dir: t.TempDir(), Node: "a", SyncEvery: time.Hour}
+			member := single
+			member.Cluster = "127.0.0.1:0"
+			member.Routes = []string{freeport.Addr().String()}
+			member.Secret = "s"
+			ask := func(s *Server, verb, body string) {
+				m, err := s.Conn().Request("$JS.API.STREAM."+verb+".S", []byte(body), time.Minute)
+				require.NoError(t, err)
+				require.NotContains(t, string(m.Data), `"error"`)
+			}
+			for step := range strings.FieldsSeq(steps) {
+				cfg := single
+				if step == "cluster" {
+					cfg = member
+				}
+				s, err := Start(cfg)
+				require.NoError(t, err)
+				if step == "store" {
+					ask(s, "CREATE", `{"name":"S"}`)
+				}
+				s.Close()
+			}
+
+			s, err := Start(member)
+			s.Close()
+			if !isRefused {
+				require.NoError(t, err)
+				assert.NoFileExists(t, filepath.Join(single.Dir, "jetstream/$SYS/push.single"))
+				return
+			}
+			require.ErrorContains(t, err, "More or fewer servers")
+			s, err = Start(single)
+			require.NoError(t, err)
+			defer s.Close()
+			ask(s, "INFO", "")
+		})
+	}
+}
+
 // TestClusterNeedsSecret checks that a server of a cluster admits only clients
 // with the Secret. If the server had a system user, NATS would admit clients
 // without a password (configureAccounts in server/server.go).
