@@ -188,10 +188,11 @@ const (
 	noPeers       = 10005 // fewer servers than replicas
 	overlap       = 10065 // another stream has the same subjects
 	invalid       = 10052
+	noTier        = 10120 // the account has no limits for this number of replicas
 	maxStreams    = 10027
 	noResources   = 10023
 	noStorage     = 10047
-	storageLimit  = 10028
+	noMemory      = 10028
 	accountFull   = 10002 // the account's storage has no room for a message
 	unavailable   = 10008 // no leader
 	// inProcess means that another message for the subject is being appended.
@@ -218,13 +219,16 @@ func (n *Node) explainCreate(err error, r int) error {
 	case noPeers:
 		return fmt.Errorf("NATS has fewer than %d servers that can store the stream; "+
 			"start the others, or set Config.Replicas to 1: %w", r, err)
+	case noTier:
+		return fmt.Errorf("the account in NATS allows no stream with %d copies; "+
+			"change the account, or Config.Replicas: %w", r, err)
 	case overlap:
 		return fmt.Errorf("%w: another stream in NATS has the subjects of this cluster; "+
 			"choose another Config.Name than %q: %w", ErrConfig, n.cfg.Name, err)
 	case invalid, maxStreams:
 		return fmt.Errorf("%w: NATS refuses to create the stream: %w", ErrConfig, err)
-	case noResources, noStorage, storageLimit:
-		return fmt.Errorf("NATS has too little storage: %w", err)
+	case noResources, noStorage, noMemory:
+		return fmt.Errorf("NATS has too little storage or memory: %w", err)
 	}
 	return err
 }

@@ -160,6 +160,17 @@ func TestJoinUnusableStreams(t *testing.T) {
 	})
 }
 
+func TestJoinOnAccountWithOneCopy(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	s := ownNATS(t, nil)
+	tiers := map[string]server.JetStreamAccountLimits{"R1": {MaxStore: 100 << 20, MaxStreams: 10}}
+	require.NoError(t, s.GlobalAccount().UpdateJetStreamLimits(tiers))
+	conn := dial(t, s)
+	assert.ErrorContains(t, joinErr(t, 8*time.Second, conn, "a"), "Config.Replicas")
+	assert.NoError(t, joinErr(t, time.Minute, conn, "a", func(c *Config) { c.Replicas = 1 }))
+}
+
 // TestJoinWaitsForThirdServer starts the first node of a cluster while one of
 // three servers is missing. The node does not create a log with fewer copies,
 // but waits and logs the reason.
@@ -547,13 +558,19 @@ func TestLoginRefusedBriefly(t *testing.T) {
 	natstest.FailOnRefusal(t, s)
 	conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
-	n := join(t, conn, "a", acceptAll)
+	var log double.Log
+	n := join(t, conn, "a", acceptAll, func(c *Config) {
+		c.Push.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	})
 	logins.refuses.Store(true)
 	require.NoError(t, conn.ForceReconnect())
 	require.Eventually(t, func() bool {
 		return logins.refused.Load() > 3 || conn.IsClosed()
 	}, time.Minute, 10*time.Millisecond)
 	require.False(t, conn.IsClosed())
+	require.Eventually(t, func() bool {
+		return strings.Contains(strings.ToLower(log.String()), "authorization violation")
+	}, time.Minute, 10*time.Millisecond, "the log does not name the cause")
 	logins.refuses.Store(false)
 	handle(t, n, enable(juliet))
 }
