@@ -39,9 +39,9 @@ type Status struct {
 	// "(no server for copy 3)".
 	Copies     int
 	LateCopies []string
-	// Edited describes faults in the settings of the streams in NATS, for
-	// example after somebody changed their retention. The node accepts no
-	// events if they could be lost.
+	// Edited describes faults of the streams in NATS, for example after
+	// somebody has deleted a stream or changed its retention. The node accepts
+	// no events if they could be lost.
 	Edited []string
 	// Partitions contains all partitions in order. Some fields are only set for
 	// partitions that this node owns.

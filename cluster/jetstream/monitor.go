@@ -2,6 +2,7 @@ package jetstream
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -284,6 +285,8 @@ type settingsMonitor struct {
 	// republishes is set if NATS forwards new events from the log to the
 	// owners.
 	republishes atomic.Bool
+	// missing contains the names of the streams that NATS has just not found.
+	missing sync.Map
 }
 
 // unsafe returns an error if the log could lose events because of its settings.
@@ -300,6 +303,26 @@ func (m *settingsMonitor) faults() []string {
 		return slices.Clone(last.faults)
 	}
 	return nil
+}
+
+// monitoredInfo is like info, and reports a missing stream as a fault until the
+// next call of checkSettings. It does so at the second such answer in a row,
+// because a server that has yet to create its copy can answer so too
+// (jsStreamInfoRequest in server/jetstream_api.go).
+func (n *Node) monitoredInfo(ctx context.Context, within time.Duration,
+	name string) (*jetstream.StreamInfo, error) {
+	info, err := n.info(ctx, within, name)
+	if !errors.Is(err, jetstream.ErrStreamNotFound) {
+		n.settings.missing.Delete(name)
+		return info, err
+	}
+	if _, again := n.settings.missing.Swap(name, true); again {
+		text := "the stream " + name + " is missing; " +
+			"see PushClusterEdited in cluster/jetstream/README.md"
+		n.log.warn(text, noPartition, err)
+		n.settings.last.Store(&settingFaults{unsafe: n.settings.unsafe(), faults: []string{text}})
+	}
+	return nil, err
 }
 
 // mustWait reports whether events must wait before they are sent to the log.

@@ -152,8 +152,8 @@ func (n *Node) updateKnown(r bucketEntry) {
 	}
 }
 
-// bucketReader reads the bucket of registrations for a Node. Only the method
-// isCurrent may be called while catchUp runs.
+// bucketReader reads the bucket of registrations for a Node. Only the methods
+// isCurrent and awaitRead may be called while catchUp runs.
 type bucketReader struct {
 	node *Node
 	// readAt is the time at which the last successful read began, as a duration
@@ -179,13 +179,24 @@ func (r *bucketReader) isCurrent(uptime time.Duration) bool {
 	return at >= timing.ConfirmSlow(lease) && uptime-at <= timing.Behind(lease)
 }
 
+// awaitRead waits until this node has read all entries that the bucket has now.
+func (r *bucketReader) awaitRead(ctx context.Context) error {
+	called := r.node.uptime()
+	for time.Duration(r.readAt.Load()) < called {
+		if !sleep(ctx, 50*time.Millisecond) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
 // catchUp reads the entries that this node has not read yet. It is called at
 // the start and then several times in each lease, because a node that is cut
 // off, suspended or slow can miss announcements.
 func (r *bucketReader) catchUp(ctx context.Context) error {
 	n := r.node
 	began := time.Now()
-	regs, err := n.info(ctx, answerTimeout(r.timeouts), "KV_"+n.names.regs)
+	regs, err := n.monitoredInfo(ctx, answerTimeout(r.timeouts), "KV_"+n.names.regs)
 	r.timeouts.count(err)
 	if err != nil {
 		return err
@@ -304,14 +315,14 @@ func (n *Node) checkStreams(ctx context.Context, start time.Time,
 	ctx, cancel := context.WithTimeout(ctx, timing.Answer)
 	defer cancel()
 	n.copies.check(regs, start, &n.log)
-	log, err := n.info(ctx, timing.Answer, n.names.stream)
+	log, err := n.monitoredInfo(ctx, timing.Answer, n.names.stream)
 	if err != nil {
 		return nil, err
 	}
 	n.copies.check(log, start, &n.log)
 	n.checkStorage(ctx, log)
 	n.checkRepublish(&log.Config)
-	if snaps, err := n.info(ctx, timing.Answer, "KV_"+n.names.snaps); err == nil {
+	if snaps, err := n.monitoredInfo(ctx, timing.Answer, "KV_"+n.names.snaps); err == nil {
 		n.copies.check(snaps, start, &n.log)
 		n.checkSettings(start, log, regs, snaps)
 	}

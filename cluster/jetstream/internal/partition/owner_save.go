@@ -41,12 +41,22 @@ func (o *Owner) maybeSave(now time.Time) {
 	o.snapshotBatch = o.state.Seq
 	o.snapshot = o.state.snapshot()
 	o.inherited = 0
+	o.changeRecorded = false
 	o.erases = o.state.erasing > 0
 	o.state.erasing = max(o.state.erasing-1, 0)
 	o.pendingInSnapshot = len(o.pending)
 	if o.pendingInSnapshot == 0 && o.flight == nil {
 		o.save()
 	}
+}
+
+// recordChange writes a record after a change of registrations, because a quiet
+// owner writes no other. The snapshot that deletes the change from the log then
+// also deletes the last record of the previous snapshot. If a backup brings
+// that snapshot back, the missing record reveals the gap.
+func (o *Owner) recordChange() {
+	o.changeRecorded = true
+	o.pending = append(o.pending, Tick{o.position()})
 }
 
 // WantsSnapshot reports whether a snapshot is worth waiting for. During a

@@ -141,9 +141,10 @@ func TestSaveWhileEndIsInFlight(t *testing.T) {
 	}
 	enable := push.PushEnable{Session: push.SessionID{Account: ref.Account}, Key: ref.Key}
 	receive(2, enable, fromRomeo("m1"))
+	o.Appended(at(0), 3, nil) // see Owner.recordChange
 	require.True(t, o.Begin(at(0), ref))
-	o.Appended(at(0), 3, nil)
-	receive(4, fromRomeo("m2"))
+	o.Appended(at(0), 4, nil)
+	receive(5, fromRomeo("m2"))
 	o.Replied(at(0), ref, push.Reply{}, func(push.Result) {})
 	require.True(t, o.Begin(at(0), ref))
 	o.Save(at(0))

@@ -205,6 +205,38 @@ func (s *State) restore(data []byte) (batchSeq, recordSeq uint64, err error) {
 	return batchSeq, recordSeq, nil
 }
 
+// Repair returns a copy of a snapshot, in which its own accounts and the given
+// ones have the registrations that read finds. A nil snapshot counts as empty.
+//
+// The log may be a new one with other sequence numbers, so the copy continues
+// at the beginning of the log. State.Batch skips the batches that it includes.
+func Repair(policy *push.Policy, version int, snapshot []byte, accounts []string,
+	read func(account string) (_ []push.Registration, found bool, _ error)) ([]byte, error) {
+	s := New(policy, nil)
+	if snapshot != nil {
+		if _, _, err := s.restore(snapshot); err != nil {
+			return nil, err
+		}
+	}
+	accounts = append(s.Registered(), accounts...)
+	slices.Sort(accounts)
+	for _, name := range slices.Compact(accounts) {
+		list, found, err := read(name)
+		if err != nil {
+			return nil, err
+		}
+		if !found {
+			continue
+		}
+		a := s.account(name, true)
+		var eff push.Effects
+		a.Load(list, s.now, &eff)
+		s.addEffects(a, &eff, new(Out))
+		s.settle(a)
+	}
+	return sealSnapshot(version, s.snapshot(), 0, 0), nil
+}
+
 // applyHeader sets the fields of the State that h contains.
 func (s *State) applyHeader(h *snapshotHeader) {
 	s.now = h.Now

@@ -1,0 +1,94 @@
+package jetstream
+
+import (
+	"context"
+	"fmt"
+	"hash/crc32"
+	"log/slog"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+)
+
+// This file keeps the registrations of a partition whose history has a gap.
+//
+// A new owner computes the registrations from the snapshot and the log, and
+// removes all others from their bucket. But an operator can delete or purge a
+// stream. And a backup can have a snapshot from before an owner has shortened
+// the log, and the log from afterwards. Only the bucket then has the
+// registrations of the missing part.
+//
+// So a manifest names a record of the log, its anchor. The anchor is deleted
+// before any later change of registrations; see partition.Owner.recordChange
+// and purgeReplaced. A new owner that misses the anchor or the manifest takes
+// the registrations from the bucket. No other owner does, because the bucket
+// can lag behind a removal.
+//
+// README.md lists the gaps that an owner does not notice.
+
+// repairSnapshot returns a copy of a snapshot, with the registrations of the
+// bucket. The argument is nil if the partition has no snapshot.
+func (l *localPartition) repairSnapshot(ctx context.Context, snapshot []byte) ([]byte, error) {
+	n := l.node
+	n.log.limited(slog.LevelError, gapText, l.number, partition.ErrDamaged)
+	if err := n.registrations.awaitRead(ctx); err != nil {
+		return nil, fmt.Errorf("registrations were not read: %w", err)
+	}
+	// A large partition can take longer than ctx allows.
+	accounts, err := n.accountsAt(n.ctx, l.queue.revisionsExcept(nil))
+	if err != nil {
+		return nil, err
+	}
+	// Sessions may have begun or ended in the gap, so this node announces its
+	// own again. Each other node does so when it meets a gap itself.
+	n.members.stale.Store(true)
+	return partition.Repair(n.policy, n.format.version(), snapshot, accounts, n.readAccount)
+}
+
+// gapText is logged when an owner repairs a snapshot.
+const gapText = "a snapshot or a part of the log is missing; " +
+	"registrations are taken from their bucket"
+
+// readAccount returns the registrations that the bucket has for an account. It
+// reports whether the bucket has a complete entry.
+func (n *Node) readAccount(account string) ([]push.Registration, bool, error) {
+	value, _, err := n.latest(n.ctx, timing.AnswerLongest, n.names.regs, regKey(account))
+	if err != nil || len(value) == 0 {
+		return nil, false, err
+	}
+	var entry bucketEntry
+	if err := partition.Decode(value, &entry); err != nil {
+		return nil, false, err
+	}
+	return entry.Registrations, !entry.Short, nil
+}
+
+// An anchor identifies a message with records in the log.
+type anchor struct {
+	Seq uint64 `json:"seq"`
+	// Sum is the CRC-32 of the message. If the log was deleted, a new log can
+	// have another record with the same sequence number.
+	Sum uint32 `json:"sum"`
+}
+
+// hasGap reports whether a part of a partition's history is missing. The caller
+// has just written the manifest m. If it no longer owns the partition, the
+// error can be partition.ErrFenced.
+func (s *streams) hasGap(ctx context.Context, timeout time.Duration, p int,
+	m manifest) (bool, error) {
+	if m.Lost || m.Anchor.Seq > m.Epoch {
+		return true, nil
+	}
+	next, err := s.nextFromLeader(ctx, timeout, s.names.stream, s.names.records(p), m.Anchor.Seq)
+	if err != nil {
+		return false, err
+	}
+	// If even the caller's Claim is missing, a former leader has answered, or a
+	// later owner has shortened the log.
+	if next == nil || next.Seq > m.Epoch {
+		return false, partition.ErrFenced
+	}
+	return m.Anchor != anchor{next.Seq, crc32.ChecksumIEEE(next.Data)}, nil
+}
