@@ -88,8 +88,9 @@ func TestEachRecordIsTested(t *testing.T) {
 		}
 	}
 	require.NotEmpty(t, texts)
+	tested := append(records, deviceProblem, oneRouter)
 	for _, m := range texts {
-		isTested := slices.ContainsFunc(append(records, deviceProblem), func(r wantRecord) bool {
+		isTested := slices.ContainsFunc(tested, func(r wantRecord) bool {
 			return strings.HasPrefix(r.text, m[1])
 		})
 		assert.True(t, isTested, "add %q to TestRecords", m[1])

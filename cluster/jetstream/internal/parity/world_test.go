@@ -210,7 +210,9 @@ func (c *clock) advance(line []byte) {
 // complete sets the fields of a Config that the test has left out.
 func (w *world) complete(c push.Config) push.Config {
 	c.Host = "example.com"
-	c.Publisher = &w.service
+	if c.Publisher == nil {
+		c.Publisher = &w.service
+	}
 	c.Store = cmp.Or(c.Store, w.store)
 	c.Logger = cmp.Or(c.Logger, slog.New(recorder{w}))
 	c.HookTimeout = cmp.Or(c.HookTimeout, time.Hour)
