@@ -245,15 +245,15 @@ func (e *Engine) ownsSnapshot(k Kept, logged map[string]bool) bool {
 	return false
 }
 
-// keeperClaims contains the open Engines of this process that use a Keeper, by
-// Config.Host. The pointers are weak, so that an Engine that was not closed can
-// still be garbage collected.
+// storeClaims contains the open Engines of this process that were given a
+// Store, by Config.Host. The pointers are weak, so that an Engine that was not
+// closed can still be garbage collected.
 //
 // New uses it to refuse a second Engine for the same Keeper and Host, and
 // ownsSnapshot to leave a snapshot to the Engine that owns it. Otherwise two
 // Engines would send the same notification. The variable is global, because
 // Engines do not know each other, and a Keeper has no method to record a claim.
-var keeperClaims = struct {
+var storeClaims = struct {
 	sync.Mutex
 	of map[string][]weak.Pointer[Engine]
 }{of: make(map[string][]weak.Pointer[Engine])}
@@ -265,7 +265,7 @@ var errClaimed = errors.New("push: Config.Store is a Keeper that another open En
 	"first, or give each Engine its own Store, or one that is not a Keeper: " +
 	"struct{ push.Store }{store}")
 
-// claim records that e uses its Keeper, if it has one. It returns an error if
+// claim records that e uses its Store, if it has one. It returns an error if
 // another open Engine with the same Host uses the Keeper, because both would
 // send the stored notifications and overwrite each other's snapshots.
 //
@@ -273,39 +273,68 @@ var errClaimed = errors.New("push: Config.Store is a Keeper that another open En
 // Host share a database, the operator must separate them, for example with the
 // field Owner of sqlstore's Options.
 func (e *Engine) claim() error {
-	if e.keeper == nil {
+	if e.hasOwnStore {
 		return nil
 	}
 	host := e.cfg.Host
-	canCompare := reflect.ValueOf(e.keeper).Comparable()
-	keeperClaims.Lock()
-	defer keeperClaims.Unlock()
-	for _, p := range keeperClaims.of[host] {
-		if other := p.Value(); canCompare && other != nil && other.keeper == e.keeper {
+	storeClaims.Lock()
+	defer storeClaims.Unlock()
+	for _, p := range storeClaims.of[host] {
+		if other := p.Value(); other != nil && isSameStore(other.keeper, e.keeper) {
 			return errClaimed
 		}
 	}
 	own := weak.Make(e)
-	keeperClaims.of[host] = append(keeperClaims.of[host], own)
+	storeClaims.of[host] = append(storeClaims.of[host], own)
 	runtime.AddCleanup(e, func(own weak.Pointer[Engine]) { unclaim(host, own) }, own)
 	return nil
 }
 
 // unclaim removes the claim of the Engine own, if there is one.
 func unclaim(host string, own weak.Pointer[Engine]) {
-	keeperClaims.Lock()
-	defer keeperClaims.Unlock()
+	storeClaims.Lock()
+	defer storeClaims.Unlock()
 	isOwn := func(p weak.Pointer[Engine]) bool { return p == own }
-	keeperClaims.of[host] = slices.DeleteFunc(keeperClaims.of[host], isOwn)
-	if len(keeperClaims.of[host]) == 0 {
-		delete(keeperClaims.of, host)
+	storeClaims.of[host] = slices.DeleteFunc(storeClaims.of[host], isOwn)
+	if len(storeClaims.of[host]) == 0 {
+		delete(storeClaims.of, host)
 	}
 }
 
 // isClaimed reports whether this process has an open Engine with the given Host
 // and a Keeper.
 func isClaimed(host string) bool {
-	keeperClaims.Lock()
-	defer keeperClaims.Unlock()
-	return len(keeperClaims.of[host]) > 0
+	storeClaims.Lock()
+	defer storeClaims.Unlock()
+	return slices.ContainsFunc(storeClaims.of[host], func(p weak.Pointer[Engine]) bool {
+		e := p.Value()
+		return e != nil && e.keeper != nil
+	})
 }
+
+// otherEngine returns the open Engine of this process that uses e's Store for
+// the domain of an account. It returns nil if there is none, or if the domain
+// is that of e. It does not recognise two Stores with one database.
+func (e *Engine) otherEngine(account string) *Engine {
+	domain := addr.Domain(account)
+	if domain == e.cfg.Host {
+		return nil
+	}
+	storeClaims.Lock()
+	defer storeClaims.Unlock()
+	for _, p := range storeClaims.of[domain] {
+		other := p.Value()
+		if other == nil {
+			continue
+		}
+		// Each Engine can have its own wrapper around the Keeper.
+		if isSameStore(other.cfg.Store, e.cfg.Store) || isSameStore(other.keeper, e.keeper) {
+			return other
+		}
+	}
+	return nil
+}
+
+// isSameStore reports whether a and b are equal and not nil. It returns false
+// for values that cannot be compared.
+func isSameStore(a, b any) bool { return a != nil && reflect.ValueOf(a).Comparable() && a == b }

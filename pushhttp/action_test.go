@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests who may use the pages, and what their buttons do.
@@ -235,5 +236,38 @@ func TestOrigin(t *testing.T) {
 			assert.Equal(t, 403, s.post("ping", form, proxied("https://evil.example")).Code, origin)
 			assert.Equal(t, 403, s.post("ping", form, proxied("null")).Code, origin)
 		}
+	})
+}
+
+// Two domains have an Engine each, and share a Store.
+func TestUserOfAnotherEngine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var service double.Publisher
+		start := func(host string, store push.Store) *scene {
+			e, err := push.New(push.Config{Host: host, Store: store, Publisher: &service})
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = e.Close(context.Background()) })
+			pages, err := New(Config{Engine: e, Authorize: anybody})
+			require.NoError(t, err)
+			return &scene{t: t, Engine: e, pages: pages}
+		}
+		store := push.NewMemoryStore()
+		own := start("example.com", store)
+		other := start("example.org", store)
+		own.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone})
+		form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {"phone"}}
+		const page = "account?jid=" + juliet
+
+		assert.Contains(t, other.get(page).Body.String(), "another Engine")
+		assert.Contains(t, other.post("ping", form).Body.String(), "another Engine")
+		assert.Contains(t, other.post("disable", form).Body.String(), "another Engine")
+		time.Sleep(time.Hour)
+		assert.Empty(t, service.Published())
+		assert.Contains(t, own.get(page).Body.String(), appServer)
+
+		// An Engine with another Store takes no user away.
+		require.NoError(t, own.Close(t.Context()))
+		start("example.com", push.NewMemoryStore())
+		assert.Contains(t, other.get(page).Body.String(), appServer)
 	})
 }

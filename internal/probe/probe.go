@@ -55,6 +55,11 @@ func LastUnreadable(engine any) string {
 	return e.port().lastUnreadable()
 }
 
+// HasOtherEngine reports whether engine is a *push.Engine that shares its
+// Store with another one for an account's domain. Package push sets this
+// variable.
+var HasOtherEngine func(engine any, account string) bool
+
 // Lane returns the lane in which the notification of a registration waits. The
 // argument account is a *push.Account. Package push sets this variable.
 var Lane func(account any, service, node string, now time.Time) sendqueue.Lane

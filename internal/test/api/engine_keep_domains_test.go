@@ -122,3 +122,42 @@ func removeHosts(t *testing.T, store *MemoryStore) {
 		require.NoError(t, store.Keep(t.Context(), k.Account, state))
 	}
 }
+
+// Juliet's laptop is online, so her Engine keeps her disabled phone in memory.
+func TestReviveAtEngineOfOtherDomain(t *testing.T) {
+	type noKeeper struct {
+		Store
+		Reviver
+	}
+	for name, wrap := range map[string]func(*MemoryStore) Store{
+		"Keeper":    func(s *MemoryStore) Store { return s },
+		"no Keeper": func(s *MemoryStore) Store { return noKeeper{s, s} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store := wrap(NewMemoryStore())
+				var svc double.Publisher
+				svc.Reply = func(context.Context, *Notification) error {
+					return &ReplyError{Type: "cancel", Condition: "item-not-found"}
+				}
+				own := newEngine(t, Config{Store: store, Publisher: &svc})
+				other, err := New(Config{Host: "other.test", Store: store, Publisher: accept})
+				require.NoError(t, err)
+				defer other.Close(t.Context())
+				laptop := SessionID{Account: juliet, ID: "laptop"}
+				handle(t, own, SessionOpen{Session: laptop, JID: juliet + "/laptop"})
+				handle(t, own, PushEnable{Session: SessionID{Account: juliet}, Key: phone})
+				handle(t, own, offline("m1"))
+				pass(time.Hour)
+				before := len(svc.Published())
+
+				n, err := other.Revive(t.Context(), Revival{Service: phone.Service})
+				require.NoError(t, err)
+				require.Equal(t, 1, n)
+				handle(t, own, offline("m2"))
+				pass(time.Minute)
+				assert.Greater(t, len(svc.Published()), before)
+			})
+		})
+	}
+}
