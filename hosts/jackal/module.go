@@ -51,7 +51,6 @@
 //   - jackal accepts messages during [Module.Stop], and they notify nobody.
 //   - cmd/jackal-push allows 30 seconds for a stop. If Docker kills it after
 //     ten, alerts can be lost or repeated.
-//   - All domains share one Host, so publishes come from the first domain.
 //
 // [README]: https://github.com/xmpp-push/push/blob/main/hosts/jackal/README.md
 // [the guide]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
@@ -129,7 +128,7 @@ type Module struct {
 	cfg      Config
 	host     *pushhost.Host
 	engine   *push.Engine
-	replies  *push.Router
+	routers  map[string]*push.Router // by domain, in prepared form
 	sessions sessions
 	requests requests
 	hooks    []registeredHook // hooks to remove in Stop
@@ -160,9 +159,9 @@ func New(s Server, cfg Config) (*Module, error) {
 	m := &Module{Server: s, cfg: cfg}
 	m.Logger = kitlog.With(s.Logger, "module", ModuleName, "xep", "0357")
 	m.sessions.init()
-	m.replies = &push.Router{Host: s.Hosts.DefaultHostName(), Send: m.send}
-	m.cfg.Push.Host = m.replies.Host
-	m.cfg.Push.Publisher = m.replies
+	m.createRouters()
+	m.cfg.Push.Host = s.Hosts.DefaultHostName()
+	m.cfg.Push.Publisher = push.PublisherFunc(m.publish)
 	m.cfg.Push.Resumption = m
 	if cfg.Push.Logger == nil {
 		options := &slog.HandlerOptions{Level: slog.LevelWarn}

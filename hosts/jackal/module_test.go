@@ -99,7 +99,7 @@ func TestReply(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			ended := make(chan error, 1)
-			go func() { ended <- m.replies.Publish(ctx, n) }()
+			go func() { ended <- m.publish(ctx, n) }()
 			iq := <-r.got
 			require.Equal(t, "localhost", iq.FromJID().String())
 			require.Equal(t, "push.example.net", iq.ToJID().String())
@@ -129,11 +129,11 @@ func TestPublishRoutingErrors(t *testing.T) {
 		errors.New("other"):            push.OutcomeTransient,
 	} {
 		r.err = err
-		require.Equal(t, want, push.ReplyOf(m.replies.Publish(t.Context(), n)).Classify(),
+		require.Equal(t, want, push.ReplyOf(m.publish(t.Context(), n)).Classify(),
 			"%v", err)
 	}
 	n.Service = "romeo@localhost"
-	require.Equal(t, push.OutcomeFailed, push.ReplyOf(m.replies.Publish(t.Context(), n)).Classify(),
+	require.Equal(t, push.OutcomeFailed, push.ReplyOf(m.publish(t.Context(), n)).Classify(),
 		"a publish to an account must fail permanently")
 }
 

@@ -13,16 +13,42 @@ import (
 	"github.com/ortuman/jackal/pkg/router"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
 // This file sends publishes to push services, and handles the stanzas of
 // components.
 
+// publish sends a notification from the domain of its account.
+func (m *Module) publish(ctx context.Context, n *push.Notification) error {
+	return m.routerOf(addr.Domain(n.Account)).Publish(ctx, n)
+}
+
+// createRouters gives each domain of the server a Router.
+func (m *Module) createRouters() {
+	m.routers = make(map[string]*push.Router)
+	for _, domain := range m.Hosts.HostNames() {
+		send := func(ctx context.Context, to string, xml []byte) error {
+			return m.send(ctx, domain, to, xml)
+		}
+		m.routers[addr.Spelled(domain)] = &push.Router{Host: domain, Send: send}
+	}
+}
+
+// routerOf returns the Router of a domain. For a domain that the server did not
+// have at its start, it returns that of the first domain.
+func (m *Module) routerOf(domain string) *push.Router {
+	if r := m.routers[addr.Spelled(domain)]; r != nil {
+		return r
+	}
+	return m.routers[addr.Spelled(m.cfg.Push.Host)]
+}
+
 // send routes a publish to a push service. jackal's router ignores components,
 // so send first checks whether the push service is a component.
-func (m *Module) send(ctx context.Context, to string, xml []byte) error {
-	iq, err := parseIQ(xml, m.replies.Host, to)
+func (m *Module) send(ctx context.Context, from, to string, xml []byte) error {
+	iq, err := parseIQ(xml, from, to)
 	if err != nil {
 		return err
 	}
@@ -36,7 +62,13 @@ func (m *Module) send(ctx context.Context, to string, xml []byte) error {
 		// would drop the replies.
 		return &push.ReplyError{Type: "cancel", Condition: "service-unavailable"}
 	}
-	_, err = m.Router.Route(ctx, iq)
+	// Router.Route uses the stream of the first domain, on which other servers
+	// refuse any other sender (router.route in pkg/router/router.go).
+	if from == m.cfg.Push.Host || m.Router.S2S() == nil {
+		_, err = m.Router.Route(ctx, iq)
+	} else {
+		err = m.Router.S2S().Route(ctx, iq, from)
+	}
 	switch {
 	case errors.Is(err, router.ErrRemoteServerNotFound):
 		return &push.ReplyError{Type: "cancel", Condition: "remote-server-not-found"}
@@ -66,7 +98,7 @@ func (m *Module) handleReply(iq *stravaganza.IQ, domain string) bool {
 	if !isReply || iq.FromJID().Domain() != domain {
 		return false
 	}
-	handled, _ := m.replies.ReadReply(newTokens(iq))
+	handled, _ := m.routerOf(iq.ToJID().Domain()).ReadReply(newTokens(iq))
 	return handled
 }
 

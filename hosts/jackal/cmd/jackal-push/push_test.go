@@ -55,6 +55,53 @@ func TestFeature(t *testing.T) {
 	}
 }
 
+// The push service knows a device only together with its domain, as that of
+// Conversations does.
+func TestSeveralDomains(t *testing.T) {
+	cfg := quick()
+	replies := observeReplies(&cfg)
+	dir := t.TempDir()
+	addUsers(t, dir)
+	ts := startWith(t, dir, cfg, addSecondDomain)
+	ts.connect().Answer(func(p peer.Publish) (errorType, condition string) {
+		if p.From != p.Node {
+			return "cancel", "item-not-found"
+		}
+		return "", ""
+	})
+	for _, domain := range []string{"localhost", secondDomain} {
+		account := "juliet@" + domain
+		c := ts.login(account, nil)
+		c.enablePush(domain)
+		c.Close()
+		ts.decided("session-close", account)
+		ts.login(romeo, nil).message(account, "hello")
+		require.Equal(t, push.OutcomeAccepted, nextReply(t, replies).Classify(), domain)
+	}
+}
+
+// observeReplies returns a channel that gets the replies to publishes.
+func observeReplies(cfg *pushjackal.Config) <-chan push.Reply {
+	replies := make(chan push.Reply, 16)
+	cfg.Push.Observer = &push.Observer{
+		Replied: func(_ time.Time, _ *push.Notification, r push.Reply, _ push.Result,
+			_ time.Duration) {
+			replies <- r
+		},
+	}
+	return replies
+}
+
+func nextReply(t *testing.T, replies <-chan push.Reply) (r push.Reply) {
+	t.Helper()
+	select {
+	case r = <-replies:
+	case <-time.After(patience):
+		require.FailNow(t, "no reply")
+	}
+	return r
+}
+
 // A client gets a message, and its session ends. Only a logout without stream
 // management shows that the message has arrived.
 func TestLogout(t *testing.T) {

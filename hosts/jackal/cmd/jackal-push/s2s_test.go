@@ -94,6 +94,14 @@ func (d *srv) serve(c net.Conn) {
 // service-unavailable.
 func TestPublishToOtherServer(t *testing.T) {
 	testenv.Long(t)
+	for _, domain := range []string{"localhost", secondDomain} {
+		t.Run(domain, func(t *testing.T) { publishToOtherServer(t, domain) })
+	}
+}
+
+// publishToOtherServer runs the test for an account of the given domain.
+func publishToOtherServer(t *testing.T, domain string) {
+	juliet := "juliet@" + domain
 	dns := &srv{ports: make(map[string]int)}
 	dns.resolve(t)
 	listen := func(domain string) func(*jackalserver.Config) {
@@ -127,27 +135,20 @@ func TestPublishToOtherServer(t *testing.T) {
 	defer func() { require.NoError(t, b.Stop(context.Background())) }()
 
 	cfg := quick()
-	replies := make(chan push.Reply, 16)
-	cfg.Push.Observer = &push.Observer{
-		Replied: func(_ time.Time, _ *push.Notification, r push.Reply, _ push.Result,
-			_ time.Duration) {
-			replies <- r
-		},
-	}
+	replies := observeReplies(&cfg)
 	dir = t.TempDir()
 	addUsers(t, dir)
-	ts := startWith(t, dir, cfg, listen("localhost"))
+	ts := startWith(t, dir, cfg, func(c *jackalserver.Config) {
+		addSecondDomain(c)
+		listen(domain)(c)
+	})
 	c := ts.login(juliet, nil)
 	c.request(`<enable xmlns='urn:xmpp:push:0' jid='romeo@shakespeare.example' node='phone'/>`)
 	c.Close()
 	ts.decided("session-close", juliet)
 	ts.login(romeo, nil).message(juliet, "hello")
-	select {
-	case r := <-replies:
-		require.Equal(t, push.Reply{Type: "cancel", Condition: "service-unavailable"}, r)
-	case <-time.After(patience):
-		require.FailNow(t, "no reply")
-	}
+	unavailable := push.Reply{Type: "cancel", Condition: "service-unavailable"}
+	require.Equal(t, unavailable, nextReply(t, replies))
 	// Otherwise, the server would repeat the publish until it is stopped.
 	ts.login(juliet,
 		nil).request(`<disable xmlns='urn:xmpp:push:0' jid='romeo@shakespeare.example'/>`)

@@ -47,6 +47,8 @@ import (
 const (
 	juliet = "juliet@localhost"
 	romeo  = "romeo@localhost"
+
+	secondDomain = "verona.example"
 )
 
 var (
@@ -73,7 +75,7 @@ func TestMain(m *testing.M) {
 }
 
 func makeCertificate(dir string) error {
-	pair := double.Certificate("localhost", "shakespeare.example")
+	pair := double.Certificate("localhost", secondDomain, "shakespeare.example")
 	der := pair.Certificate[0]
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
@@ -183,6 +185,13 @@ func startWith(t *testing.T, dir string, cfg pushjackal.Config,
 		ts.seen.compare(t, &tape)
 	})
 	return ts
+}
+
+// addSecondDomain lets a server also serve secondDomain, with the same users.
+func addSecondDomain(c *jackalserver.Config) {
+	second := c.Hosts[0]
+	second.Domain = secondDomain
+	c.Hosts = append(c.Hosts, second)
 }
 
 // stop stops the server, and fails if Strict has found a mistake. Further calls
