@@ -47,7 +47,8 @@ type Config struct {
 	// label.
 	MaxServices int
 	// Namespace is the prefix of the metrics' names. If empty, "push" is used.
-	// If it is not valid UTF-8, Register returns an error.
+	// The alerts and the dashboard work only with that prefix. If Namespace is
+	// not valid UTF-8, Register returns an error.
 	Namespace string
 }
 
@@ -83,6 +84,14 @@ type Engine interface {
 }
 
 // New returns Metrics for one Engine.
+//
+// With an Engine for each domain, register the Metrics of each with a label:
+//
+//	labels := prometheus.Labels{"domain": domain}
+//	prometheus.WrapRegistererWith(labels, prometheus.DefaultRegisterer).MustRegister(m)
+//
+// If the domains share a Store, call WatchRegistrations for only one of them.
+// The alerts add up the domains, so they can miss refusals of a small domain.
 func New(cfg Config) *Metrics {
 	if cfg.Namespace == "" {
 		cfg.Namespace = "push"
