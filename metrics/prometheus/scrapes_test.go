@@ -210,12 +210,7 @@ func expectEmpty(t *testing.T, ruleFile, series string, queries []string) {
 func TestAlertsAfterTrouble(t *testing.T) {
 	testenv.Slow(t)
 	testenv.Long(t)
-	rules, err := filepath.Abs("alerts.yml")
-	require.NoError(t, err)
-	data, err := os.ReadFile(rules)
-	require.NoError(t, err)
-	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(data), -1)
-	require.NotEmpty(t, alerts)
+	rules, alerts := readAlerts(t)
 	for _, f := range fleets {
 		for _, trouble := range scrapeTroubles {
 			if trouble.all && f.nodes == 1 {
@@ -233,13 +228,59 @@ func TestAlertsAfterTrouble(t *testing.T) {
 				}
 				var queries []string
 				for _, a := range alerts {
-					if f.cluster || !strings.HasPrefix(a[1], "PushCluster") {
-						queries = append(queries, notFiring(a[1], minutes))
+					if f.cluster || !strings.HasPrefix(a, "PushCluster") {
+						queries = append(queries, notFiring(a, minutes))
 					}
 				}
 				expectEmpty(t, rules, f.series(trouble, true), queries)
 			})
 		}
+	}
+}
+
+// readAlerts returns the path of the rules, and the names of all alerts.
+func readAlerts(t *testing.T) (rules string, alerts []string) {
+	rules, err := filepath.Abs("alerts.yml")
+	require.NoError(t, err)
+	data, err := os.ReadFile(rules)
+	require.NoError(t, err)
+	for _, m := range regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(string(data), -1) {
+		alerts = append(alerts, m[1])
+	}
+	require.NotEmpty(t, alerts)
+	return rules, alerts
+}
+
+// TestAlertsJudgeEachJobAlone lets a cluster have every fault. Another job has
+// nodes with the same names, which are well, and whose notifications all push
+// services accept. A third cluster has the faults too, but no job.
+func TestAlertsJudgeEachJobAlone(t *testing.T) {
+	testenv.Slow(t)
+	testenv.Long(t)
+	rules, alerts := readAlerts(t)
+	cluster := fleet{nodes: 3, cluster: true}
+	faulty := cluster.series(scrapeTrouble{}, true)
+	well := cluster.series(scrapeTrouble{}, false)
+	for _, service := range []string{"silent", "late", "refusing", "flaky"} {
+		well += fmt.Sprintf(`  - {series: 'push_replies_total{job="push",service=%q,`+
+			`outcome="accepted"}', values: 0+9000x70}`+"\n", service)
+	}
+	series := faulty + strings.ReplaceAll(well, `job="push"`, `job="staging"`) +
+		strings.ReplaceAll(faulty, `job="push",`, "")
+	queries := []string{`count_over_time(ALERTS{job="staging"}[38m])`}
+	for _, alert := range alerts {
+		for _, selector := range []string{`ALERTS{job="push",`, `ALERTS{job="",`} {
+			queries = append(queries, strings.Replace(notFiring(alert, 40), "ALERTS{", selector, 1))
+		}
+	}
+	expectEmpty(t, rules, series, queries)
+
+	// These faults do not reach each branch of each rule.
+	data, err := os.ReadFile(rules)
+	require.NoError(t, err)
+	grouping := regexp.MustCompile(`\b(sum|min|max|avg|count|by|on) ?\([^)]*`)
+	for _, g := range grouping.FindAllString(string(data), -1) {
+		assert.Regexp(t, `^(by|on) \(job\b`, g)
 	}
 }
 
@@ -254,18 +295,25 @@ func notFiring(alert string, minutes int) string {
 
 // panel is a panel of the dashboard.
 type panel struct {
-	Title, Type string
-	Targets     []struct {
-		Expr    string
-		Instant bool
+	Title, Type, Description string
+	Targets                  []struct {
+		Expr, Interval string
+		Instant        bool
 	}
 	FieldConfig struct{ Defaults struct{ Unit string } }
 }
 
+// readPanels returns the panels as Grafana shows them by default.
 func readPanels(t *testing.T) []panel {
+	return readPanelsWith(t, "$__rate_interval", "4m", "$job", ".*", "$service", ".*")
+}
+
+// readPanelsWith returns the panels. The arguments are pairs of a variable and
+// its value.
+func readPanelsWith(t *testing.T, variables ...string) []panel {
 	data, err := os.ReadFile("dashboard.json")
 	require.NoError(t, err)
-	text := strings.NewReplacer("$__rate_interval", "4m", "$service", ".*").Replace(string(data))
+	text := strings.NewReplacer(variables...).Replace(string(data))
 	var board struct{ Panels []panel }
 	require.NoError(t, json.Unmarshal([]byte(text), &board))
 	require.NotEmpty(t, board.Panels)
