@@ -29,9 +29,11 @@ func TestArchive(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		nurse.Chat("juliet@localhost", "n0")
-		romeo.Send(element.New("", "message", "type", "chat", "to",
-			"juliet@localhost").Add(element.New("", "body").Add("secret"),
-			element.New(nsHints, "no-store")))
+		romeo.Send(xmlf(`
+			<message type="chat" to="juliet@localhost">
+				<body>secret</body>
+				<no-store xmlns="urn:xmpp:hints"/>
+			</message>`))
 		time.Sleep(time.Second)
 		juliet := w.connect("juliet", "phone")
 		query := func(form *element.Element, rsm ...any) (bodies []string, fin *element.Element) {
@@ -89,9 +91,10 @@ func TestArchive(t *testing.T) {
 			bodies, fin = query(element.Form("submit", nsMAM, "with", with))
 			check(bodies, fin, true, "j0")
 		}
-		_, err := juliet.Request(w.ctx(), "set", "",
-			element.New(nsMAM, "query").Add(element.New(nsRSM,
-				"set").Add(element.New(nsRSM, "after").Add("?"))))
+		_, err := juliet.Request(w.ctx(), "set", "", xmlf(`
+			<query xmlns="urn:xmpp:mam:2">
+				<set xmlns="http://jabber.org/protocol/rsm"><after>?</after></set>
+			</query>`))
 		assert.Error(t, err, "a query after an unknown message returned no error")
 		for _, c := range []*peer.Client{romeo, nurse, juliet} {
 			c.Close()
@@ -155,9 +158,8 @@ func TestPreferences(t *testing.T) {
 				t.Errorf("%s: archived from %q, want %q", c.set, got, c.want)
 			}
 		}
-		_, err = juliet.Request(w.ctx(), "set", "",
-			element.New(nsRoster, "query").Add(element.New(nsRoster, "item", "jid",
-				"nurse@localhost")))
+		_, err = juliet.Request(w.ctx(), "set", "", xmlf(`
+			<query xmlns="jabber:iq:roster"><item jid="nurse@localhost"/></query>`))
 		w.ok(err)
 		if got := kept(prefs("roster", "", "")); got != "n" {
 			t.Errorf("contacts only: archived from %q, want only the nurse", got)

@@ -260,11 +260,12 @@ func TestLink(t *testing.T) {
 
 	// The service ends the registration. Its reply to a ping follows the notice
 	// on one stream.
-	l.ok(l.service.Send(element.New("", "message", "from", remoteService, "to",
-		"juliet@example.com").Add(
-		element.New(nsPubsub, "pubsub", "node", node).Add(
-			element.New(nsPubsub, "affiliation", "jid", "juliet@example.com", "affiliation",
-				"none")))))
+	l.ok(l.service.Send(xmlf(`
+		<message from="%s" to="juliet@example.com">
+			<pubsub xmlns="http://jabber.org/protocol/pubsub" node="%s">
+				<affiliation jid="juliet@example.com" affiliation="none"/>
+			</pubsub>
+		</message>`, remoteService, node)))
 	_, err = romeo.Request(l.patiently(), "get", remoteService, element.New(nsPing, "ping"))
 	l.ok(err)
 

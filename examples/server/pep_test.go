@@ -20,8 +20,10 @@ import (
 
 // publishing returns a request that publishes an item with a text.
 func publishing(node, id, text string, options ...string) *element.Element {
-	p := element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "publish", "node", node).Add(
-		element.New(nsPubsub, "item", "id", id).Add(element.New("urn:example", "x").Add(text))))
+	p := xmlf(`
+		<pubsub xmlns="http://jabber.org/protocol/pubsub">
+			<publish node="%s"><item id="%s"><x xmlns="urn:example">%s</x></item></publish>
+		</pubsub>`, node, id, text)
 	if options != nil {
 		p.Add(element.New(nsPubsub, "publish-options").Add(element.Form("submit", nsPubsubOpts,
 			options...)))
@@ -152,10 +154,10 @@ func TestPEP(t *testing.T) {
 			t.Error("no error for retracting a missing item, deleting a missing node or publishing without a node")
 		}
 		// Other users cannot publish here.
-		_, err = romeo.Request(w.ctx(), "set", "juliet@localhost",
-			element.New(nsPubsub, "pubsub").Add(
-				element.New(nsPubsub, "publish", "node", "a").Add(element.New(nsPubsub,
-					"item").Add(element.New("urn:example", "x")))))
+		_, err = romeo.Request(w.ctx(), "set", "juliet@localhost", xmlf(`
+			<pubsub xmlns="http://jabber.org/protocol/pubsub">
+				<publish node="a"><item><x xmlns="urn:example"/></item></publish>
+			</pubsub>`))
 		assert.Error(t, err, "romeo published to juliet's node")
 		for _, c := range []*peer.Client{juliet, laptop, romeo, nurse} {
 			c.Close()
@@ -282,11 +284,12 @@ func TestCreateNode(t *testing.T) {
 		befriend(w, juliet, "juliet", romeo, "romeo")
 		const node = "storage:bookmarks"
 		creating := func(node, access string) *element.Element {
-			return element.New(nsPubsub, "pubsub").Add(element.New(nsPubsub, "create",
-				"node", node),
-				element.New(nsPubsub, "configure").Add(element.Form("submit",
-					nsPubsub+"#node_config",
-					"pubsub#persist_items", "1", "pubsub#access_model", access)))
+			return xmlf(`
+				<pubsub xmlns="http://jabber.org/protocol/pubsub">
+					<create node="%s"/>
+					<configure>%s</configure>
+				</pubsub>`,
+				node, element.Form("submit", nsPubsub+"#node_config", "pubsub#persist_items", "1", "pubsub#access_model", access))
 		}
 		for _, text := range []string{"first", "second"} {
 			_, err := juliet.Request(w.ctx(), "get", "juliet@localhost",

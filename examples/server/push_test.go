@@ -154,8 +154,8 @@ func TestUnreadableMessage(t *testing.T) {
 		for i := range 40 {
 			many.Set(fmt.Sprint("a", i), "1")
 		}
-		w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
-			"juliet@localhost").Add(element.New("", "body").Add("Hi"), many)))
+		w.ok(romeo.Send(xmlf(`
+			<message type="chat" to="juliet@localhost"><body>Hi</body>%s</message>`, many)))
 		w.published(time.Minute, "n1 alert")
 		romeo.Close()
 	})
@@ -168,8 +168,8 @@ func TestGroupchatFromAccount(t *testing.T) {
 		romeo, phone := w.connect("romeo", "balcony"), w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
 		phone.Close()
-		w.ok(romeo.Send(element.New("", "message", "type", "groupchat", "to",
-			"juliet@localhost").Add(element.New("", "body").Add("Hi"))))
+		w.ok(romeo.Send(xmlf(`
+			<message type="groupchat" to="juliet@localhost"><body>Hi</body></message>`)))
 		w.published(time.Minute)
 		romeo.Close()
 	})
@@ -338,8 +338,10 @@ func TestHeadlineRevokesNode(t *testing.T) {
 		phone := w.connect("juliet", "phone")
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
 		phone.Close()
-		notice := element.New(nsPubsub, "pubsub", "node", "n1").Add(
-			element.New(nsPubsub, "affiliation", "jid", "juliet@localhost", "affiliation", "none"))
+		notice := xmlf(`
+			<pubsub xmlns="http://jabber.org/protocol/pubsub" node="n1">
+				<affiliation jid="juliet@localhost" affiliation="none"/>
+			</pubsub>`)
 		headline := element.New("", "message",
 			"type", "headline", "from", pushDomain, "to", "juliet@localhost")
 		w.ok(w.svc.Send(headline.Add(notice)))
@@ -499,9 +501,10 @@ func TestCallAfterReadMarker(t *testing.T) {
 			} else {
 				time.Sleep(200 * time.Millisecond) // so that an unwanted wake-up would be noticed
 			}
-			send(element.New("urn:xmpp:jingle-message:0", "propose", "id",
-				"c1").Add(element.New("urn:xmpp:jingle:apps:rtp:1", "description", "media",
-				"audio")))
+			send(xmlf(`
+				<propose xmlns="urn:xmpp:jingle-message:0" id="c1">
+					<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/>
+				</propose>`))
 			next(true)
 		})
 	}

@@ -171,8 +171,8 @@ func TestRedeliverAfterTimeout(t *testing.T) {
 		// The sender of an IQ to the session gets an error.
 		tablet := w.connect("juliet", "tablet")
 		w.drop(tablet)
-		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to",
-			tablet.JID).Add(element.New(nsPing, "ping"))))
+		w.ok(romeo.Send(xmlf(`
+			<iq type="get" id="q" to="%s"><ping xmlns="urn:xmpp:ping"/></iq>`, tablet.JID)))
 		_, err = romeo.Receive(w.ctx(), isError("recipient-unavailable"))
 		w.ok(err)
 		romeo.Close()
@@ -240,9 +240,10 @@ func TestClientState(t *testing.T) {
 		w.ok(phone.Nonza(element.New(nsCSI, "inactive")))
 		w.drop(phone)
 		for range 3 {
-			w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
-				"juliet@localhost").Add(
-				element.New("http://jabber.org/protocol/chatstates", "composing"))))
+			w.ok(romeo.Send(xmlf(`
+				<message type="chat" to="juliet@localhost">
+					<composing xmlns="http://jabber.org/protocol/chatstates"/>
+				</message>`)))
 		}
 		w.published(time.Minute)
 		romeo.Chat("juliet@localhost", "hello")
@@ -295,8 +296,8 @@ func TestClosedUnacknowledged(t *testing.T) {
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "n1", ""))
 		settle()
 		phone.Deaf()
-		w.ok(romeo.Send(element.New("", "iq", "type", "get", "id", "q", "to",
-			phone.JID).Add(element.New(nsPing, "ping"))))
+		w.ok(romeo.Send(xmlf(`
+			<iq type="get" id="q" to="%s"><ping xmlns="urn:xmpp:ping"/></iq>`, phone.JID)))
 		settle()
 		phone.Close()
 		w.published(time.Second) // a request is useless without the session
@@ -511,9 +512,11 @@ func TestSameResource(t *testing.T) {
 		w.drop(dead)
 		romeo.Chat("juliet@localhost", "to both")
 		romeo.Chat(dead.JID, "to the dead one")
-		romeo.Send(element.New("", "message", "type", "chat", "to", "juliet@localhost").Add(
-			element.New("", "body").Add("not archived"),
-			element.New(nsHints, "no-permanent-store")))
+		romeo.Send(xmlf(`
+			<message type="chat" to="juliet@localhost">
+				<body>not archived</body>
+				<no-permanent-store xmlns="urn:xmpp:hints"/>
+			</message>`))
 		time.Sleep(time.Second)
 		again, got := connect("first")
 		time.Sleep(time.Second)

@@ -22,7 +22,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
-	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests what clients can ask for: the filters of Tigase, Push 2.0,
@@ -41,16 +40,17 @@ func TestWishes(t *testing.T) {
 
 		// Siskin sends filters as children, and the setting for "away" as an
 		// attribute.
-		enable := element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "phone",
-			"away", "true").Add(
-			element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown"),
-			element.New("tigase:push:filter:muted:0",
-				"muted").Add(element.New("tigase:push:filter:muted:0", "item", "jid",
-				"paris@localhost")),
-			element.New("tigase:push:filter:groupchat:0", "groupchat").Add(
-				element.New("tigase:push:filter:groupchat:0", "room", "jid", room.JID, "allow",
-					"mentioned", "nick", "Juliet")),
-			element.New("tigase:push:priority:0", "priority"))
+		enable := xmlf(`
+			<enable xmlns="urn:xmpp:push:0" jid="%s" node="phone" away="true">
+				<ignore-unknown xmlns="tigase:push:filter:ignore-unknown:0"/>
+				<muted xmlns="tigase:push:filter:muted:0">
+					<item jid="paris@localhost"/>
+				</muted>
+				<groupchat xmlns="tigase:push:filter:groupchat:0">
+					<room jid="%s" allow="mentioned" nick="Juliet"/>
+				</groupchat>
+				<priority xmlns="tigase:push:priority:0"/>
+			</enable>`, pushDomain, room.JID)
 		_, err := phone.Request(w.ctx(), "set", "", enable)
 		w.ok(err)
 
@@ -99,25 +99,35 @@ func TestWishes(t *testing.T) {
 			return peer.BodyOf(e) == "four"
 		})
 		w.ok(err)
-		item := element.New(nsPubsub, "item", "id",
-			"romeo@localhost").Add(element.New(nsDisplayed, "displayed").Add(
-			element.New(nsStanID, "stanza-id", "id", said.Child(nsStanID, "stanza-id").Get("id"),
-				"by", "juliet@localhost")))
-		_, err = laptop.Request(w.ctx(), "set", "",
-			element.New(nsPubsub,
-				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsDisplayed).Add(item)))
+		item := xmlf(`
+			<item xmlns="http://jabber.org/protocol/pubsub" id="romeo@localhost">
+				<displayed xmlns="urn:xmpp:mds:displayed:0">
+					<stanza-id xmlns="urn:xmpp:sid:0" id="%s" by="juliet@localhost"/>
+				</displayed>
+			</item>`, said.Child(nsStanID, "stanza-id").Get("id"))
+		_, err = laptop.Request(w.ctx(), "set", "", xmlf(`
+			<pubsub xmlns="http://jabber.org/protocol/pubsub">
+				<publish node="urn:xmpp:mds:displayed:0">%s</publish>
+			</pubsub>`, item))
 		w.ok(err)
 		w.published(time.Minute, "phone plain")
 
 		// The user's own setting in the bookmark also counts. It is "never".
-		_, err = laptop.Request(w.ctx(), "set", "",
-			element.New(nsPubsub,
-				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
-				element.New(nsPubsub, "item", "id",
-					room.JID).Add(element.New(nsBookmarks, "conference").Add(
-					element.New(nsBookmarks, "nick").Add("Juliet"),
-					element.New(nsBookmarks, "extensions").Add(element.New(wishes.NSChatSettings,
-						"notify").Add(element.New(wishes.NSChatSettings, "never"))))))))
+		_, err = laptop.Request(w.ctx(), "set", "", xmlf(`
+			<pubsub xmlns="http://jabber.org/protocol/pubsub">
+				<publish node="urn:xmpp:bookmarks:1">
+					<item id="%s">
+						<conference xmlns="urn:xmpp:bookmarks:1">
+							<nick>Juliet</nick>
+							<extensions>
+								<notify xmlns="urn:xmpp:notification-settings:1">
+									<never/>
+								</notify>
+							</extensions>
+						</conference>
+					</item>
+				</publish>
+			</pubsub>`, room.JID))
 		w.ok(err)
 		_, err = room.Say("nurse", "Juliet!", "juliet@localhost")
 		w.ok(err)
@@ -175,13 +185,16 @@ func TestPrivateMessages(t *testing.T) {
 			return peer.BodyOf(e) == "psst, psst"
 		})
 		w.ok(err)
-		item := element.New(nsPubsub, "item", "id",
-			room.JID+"/romeo").Add(element.New(nsDisplayed, "displayed").Add(
-			element.New(nsStanID, "stanza-id", "id", said.Child(nsStanID, "stanza-id").Get("id"),
-				"by", "juliet@localhost")))
-		_, err = laptop.Request(w.ctx(), "set", "",
-			element.New(nsPubsub,
-				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsDisplayed).Add(item)))
+		item := xmlf(`
+			<item xmlns="http://jabber.org/protocol/pubsub" id="%s">
+				<displayed xmlns="urn:xmpp:mds:displayed:0">
+					<stanza-id xmlns="urn:xmpp:sid:0" id="%s" by="juliet@localhost"/>
+				</displayed>
+			</item>`, room.JID+"/romeo", said.Child(nsStanID, "stanza-id").Get("id"))
+		_, err = laptop.Request(w.ctx(), "set", "", xmlf(`
+			<pubsub xmlns="http://jabber.org/protocol/pubsub">
+				<publish node="urn:xmpp:mds:displayed:0">%s</publish>
+			</pubsub>`, item))
 		w.ok(err)
 		w.published(time.Minute, "phone plain")
 		count("2")
@@ -200,9 +213,10 @@ func TestMediatedInvitation(t *testing.T) {
 			w.connect("juliet", "laptop"), w.connect("juliet", "phone")
 		befriend(w, romeo, "romeo", laptop, "juliet")
 		w.ok(laptop.EnableCarbons(w.ctx()))
-		_, err := phone.Request(w.ctx(), "set", "",
-			element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "phone").Add(
-				element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown")))
+		_, err := phone.Request(w.ctx(), "set", "", xmlf(`
+			<enable xmlns="urn:xmpp:push:0" jid="%s" node="phone">
+				<ignore-unknown xmlns="tigase:push:filter:ignore-unknown:0"/>
+			</enable>`, pushDomain))
 		w.ok(err)
 		phone.Close()
 		w.ok(room.Invite("romeo@localhost/balcony", "juliet@localhost/desk"))
@@ -234,10 +248,7 @@ func TestCallOutsideArchive(t *testing.T) {
 			element.New(nsMAM, "prefs", "default", "never"))
 		w.ok(err)
 		call := func(action string) {
-			w.ok(romeo.Send(element.New("", "message", "type", "chat", "to",
-				"juliet@localhost").Add(
-				element.New("urn:xmpp:jingle-message:0", action, "id", "c1"),
-				element.New(nsHints, "store"))))
+			w.ok(romeo.Send(callMessage("juliet@localhost", action)))
 		}
 		_, err = romeo.Chat("juliet@localhost", "one")
 		w.ok(err)
@@ -267,11 +278,16 @@ func TestRoomNickname(t *testing.T) {
 		w := newWorld(t, 2)
 		room := w.room()
 		laptop, phone := w.connect("juliet", "laptop"), w.connect("juliet", "phone")
-		_, err := laptop.Request(w.ctx(), "set", "",
-			element.New(nsPubsub,
-				"pubsub").Add(element.New(nsPubsub, "publish", "node", nsBookmarks).Add(
-				element.New(nsPubsub, "item", "id", room.JID).Add(element.New(nsBookmarks,
-					"conference").Add(element.New(nsBookmarks, "nick").Add("juliet"))))))
+		_, err := laptop.Request(w.ctx(), "set", "", xmlf(`
+			<pubsub xmlns="http://jabber.org/protocol/pubsub">
+				<publish node="urn:xmpp:bookmarks:1">
+					<item id="%s">
+						<conference xmlns="urn:xmpp:bookmarks:1">
+							<nick>juliet</nick>
+						</conference>
+					</item>
+				</publish>
+			</pubsub>`, room.JID))
 		w.ok(err)
 		w.ok(phone.EnablePush(w.ctx(), pushDomain, "phone", ""))
 		phone.Close()
@@ -359,8 +375,10 @@ func TestTypingElsewhere(t *testing.T) {
 	}
 	say(romeo, "one", "1")
 	say(romeo, "two", "2")
-	w.ok(laptop.Send(element.New("", "message", "to", "romeo@localhost", "type",
-		"chat").Add(element.New("http://jabber.org/protocol/chatstates", "composing"))))
+	w.ok(laptop.Send(xmlf(`
+		<message to="romeo@localhost" type="chat">
+			<composing xmlns="http://jabber.org/protocol/chatstates"/>
+		</message>`)))
 	_, err := romeo.Receive(ctx, func(e *element.Element) bool {
 		return e.Child("http://jabber.org/protocol/chatstates", "composing") != nil
 	})
@@ -392,8 +410,11 @@ func TestReactionsByPush2(t *testing.T) {
 		for _, e := range emoji {
 			reactions.Add(element.New("urn:xmpp:reactions:0", "reaction").Add(e))
 		}
-		w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type", "chat", "id",
-			"r"+id).Add(reactions, element.New(nsHints, "store"))))
+		w.ok(romeo.Send(xmlf(`
+			<message to="juliet@localhost" type="chat" id="%s">
+				%s
+				<store xmlns="urn:xmpp:hints"/>
+			</message>`, "r"+id, reactions)))
 	}
 	receive := func() *element.Element {
 		m, err := w.svc.Message(ctx)
@@ -451,9 +472,10 @@ func TestReplyFromStrangerAfterRestart(t *testing.T) {
 // ignoreUnknown enables push for contacts only, as Siskin does.
 func (w *world) ignoreUnknown(phone *peer.Client) {
 	w.t.Helper()
-	_, err := phone.Request(w.ctx(), "set", "",
-		element.New("urn:xmpp:push:0", "enable", "jid", pushDomain, "node", "n1").Add(
-			element.New("tigase:push:filter:ignore-unknown:0", "ignore-unknown")))
+	_, err := phone.Request(w.ctx(), "set", "", xmlf(`
+		<enable xmlns="urn:xmpp:push:0" jid="%s" node="n1">
+			<ignore-unknown xmlns="tigase:push:filter:ignore-unknown:0"/>
+		</enable>`, pushDomain))
 	w.ok(err)
 }
 
@@ -506,10 +528,12 @@ func (w *world) enable2(c *peer.Client, profile string) *device {
 		text("ua-public", b64(private.PublicKey().Bytes())), text("auth-secret", b64(d.auth)),
 		text("jwt-alg", "ES256"), text("jwt-key", b64(der)),
 		text("jwt-claim", "https://push.example.net", "name", "aud"))
-	_, err = c.Request(w.ctx(), "set", "", element.New(nsPush2Enable, "enable").Add(
-		element.New(nsPush2Enable, "service").Add(pushDomain),
-		element.New(nsPush2Enable, "client").Add("client-of-"+c.JID),
-		element.New(nsPush2Enable, "match", "profile", "urn:xmpp:push2:match:"+profile).Add(send)))
+	_, err = c.Request(w.ctx(), "set", "", xmlf(`
+		<enable xmlns="urn:xmpp:push2:0">
+			<service>%s</service>
+			<client>%s</client>
+			<match profile="%s">%s</match>
+		</enable>`, pushDomain, "client-of-"+c.JID, "urn:xmpp:push2:match:"+profile, send))
 	w.ok(err)
 	return d
 }
@@ -569,9 +593,11 @@ func TestPush2(t *testing.T) {
 		d := w.enable2(juliet, "archived-with-body")
 		w.drop(juliet)
 		say := func(body string) {
-			w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type", "chat",
-				"id", "id-"+body).Add(
-				element.New("", "body").Add(body), element.New("urn:example", "more"))))
+			w.ok(romeo.Send(xmlf(`
+				<message to="juliet@localhost" type="chat" id="%s">
+					<body>%s</body>
+					<more xmlns="urn:example"/>
+				</message>`, "id-"+body, body)))
 		}
 		receive := func() *element.Element {
 			ctx, cancel := context.WithTimeout(w.ctx(), time.Minute)
@@ -597,8 +623,10 @@ func TestPush2(t *testing.T) {
 			t.Errorf("the decrypted stanza is incomplete: %s", m)
 		}
 		// A chat state has no body.
-		w.ok(romeo.Send(element.New("", "message", "to", "juliet@localhost", "type",
-			"chat").Add(element.New("http://jabber.org/protocol/chatstates", "active"))))
+		w.ok(romeo.Send(xmlf(`
+			<message to="juliet@localhost" type="chat">
+				<active xmlns="http://jabber.org/protocol/chatstates"/>
+			</message>`)))
 		say("soft")
 		if m := d.open(w, receive()); m.Child("", "body").Text() != "soft" {
 			t.Errorf("the device decrypted %s", m)
@@ -631,8 +659,7 @@ func TestPush2CallTaken(t *testing.T) {
 		laptop, romeo := w.connect("juliet", "laptop"), w.connect("romeo", "balcony")
 		const nsCall = "urn:xmpp:jingle-message:0"
 		send := func(c *peer.Client, to, action string) {
-			w.ok(c.Send(element.New("", "message", "to", to, "type", "chat").Add(
-				element.New(nsCall, action, "id", "c1"), element.New("urn:xmpp:hints", "store"))))
+			w.ok(c.Send(callMessage(to, action)))
 		}
 		receive := func() *element.Element {
 			m, err := w.svc.Message(w.ctx())
@@ -663,4 +690,13 @@ func TestDefaultContact(t *testing.T) {
 			t.Errorf("defaultContact(%q) = %q, want %q", domain, got, want)
 		}
 	}
+}
+
+// callMessage returns a message with an action of the call c1 (XEP-0353).
+func callMessage(to, action string) *element.Element {
+	return xmlf(`
+		<message type="chat" to="%s">
+			<%s xmlns="urn:xmpp:jingle-message:0" id="c1"/>
+			<store xmlns="urn:xmpp:hints"/>
+		</message>`, to, action)
 }
