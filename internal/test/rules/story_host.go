@@ -1,0 +1,76 @@
+package rules
+
+import (
+	"cmp"
+	"strings"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file answers for the host and the push services of a scenario.
+
+// veto returns the host's veto of a stanza, or "".
+func (s *story) veto(r *push.Registration, st push.Stanza) string {
+	return cmp.Or(s.vetoes[label(r.Key)], s.vetoes[st.ID])
+}
+
+// asked prints a question to the host, if the scenario describes the chat.
+func (s *story) asked(chat, about string) {
+	if _, ok := s.chats[chat]; ok {
+		s.print(s.spell.account("juliet"), "host is asked about %s: %s", chat, about)
+	}
+}
+
+// answerText returns the argument of the action "answers" that applies to n.
+func (s *story) answerText(n *push.Notification) string {
+	return cmp.Or(s.answers[label(n.Key)], s.answers[n.Service], s.answers[""])
+}
+
+// answer returns the reply to a publish, and its delay.
+func (s *story) answer(n *push.Notification) (push.Reply, time.Duration) {
+	text, all := strings.CutPrefix(s.answerText(n), "all-")
+	reply, delay := s.reply(text)
+	if reply.NotBefore.IsZero() {
+		return reply, delay
+	}
+	if (all || n.Class < push.ClassUrgent) && s.server.time().Before(reply.NotBefore) {
+		return reply, delay
+	}
+	return push.Reply{}, 0
+}
+
+// reply parses a reply and its delay.
+func (s *story) reply(text string) (push.Reply, time.Duration) {
+	if rest, accepted, ok := strings.Cut(text, "+"); ok {
+		reply, delay := s.reply(rest)
+		for _, part := range accepted {
+			reply.Accepted[part-'1'] = true
+		}
+		return reply, delay
+	}
+	switch text {
+	case "ok":
+		return push.Reply{}, 0
+	case "none", "undecided":
+		return push.Reply{Missing: true}, cmp.Or(s.policy.ReplyTimeout, 30*time.Second)
+	case "lost":
+		return push.Reply{Missing: true}, 0
+	case "not-reached":
+		return push.Reply{Missing: true, Failure: push.ErrNotReached}, 0
+	case "no-way-back":
+		return push.Reply{Missing: true, Failure: push.ErrNoWayBack}, 0
+	}
+	if why, ok := strings.CutPrefix(text, "veto:"); ok {
+		return push.Reply{Vetoed: why}, 0
+	}
+	if after, ok := strings.CutPrefix(text, "quiet-until:"); ok {
+		over, err := time.ParseDuration(after)
+		require.NoError(s.t, err)
+		return push.Reply{Vetoed: "not now", NotBefore: s.start.Add(over)}, 0
+	}
+	typ, condition, _ := strings.Cut(text, "/")
+	return push.Reply{Type: typ, Condition: condition}, 0
+}
