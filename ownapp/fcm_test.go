@@ -156,3 +156,13 @@ func TestApplesRefusalOfKeyInFirebaseIsNamed(t *testing.T) {
 	assert.Equal(t, "wait/not-authorized", reply.Type+"/"+reply.Condition)
 	assert.Regexp(t, "InvalidProviderToken.*Firebase", reply.Text)
 }
+
+func TestApplesOtherReasonsDoNotBlameKeyInFirebase(t *testing.T) {
+	const body = `{"error": {"details": [{"errorCode": "THIRD_PARTY_AUTH_ERROR"},
+		{"@type": "type.googleapis.com/google.firebase.fcm.v1.ApnsError",
+		"statusCode": %d, "reason": %q}]}}`
+	for reason, status := range map[string]int{"TopicDisallowed": 400, "Unregistered": 410} {
+		err := fcmError(401, fmt.Appendf(nil, body, status, reason))
+		assert.Equal(t, appleError(status, reason), err, reason)
+	}
+}
