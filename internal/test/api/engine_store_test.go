@@ -216,7 +216,7 @@ func TestDeferredTextIsBounded(t *testing.T) {
 		const romeo = "romeo@example.com"
 		for i := range 40 {
 			// Too large to be part of a notification.
-			assert.Equal(t, i >= 40,
+			assert.False(t,
 				refused(ArchiveAdded{Account: romeo, Stanza: large(fmt.Sprint(i), 1<<20)}), i)
 		}
 		assert.True(t, refused(Offline{Account: romeo, Stanza: message("last")}),
