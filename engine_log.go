@@ -21,6 +21,16 @@ import (
 )
 
 // This file writes the records for Config.Logger.
+//
+// The Logger gets a warning whenever the answer of a hook is missing. If a call
+// of the Publisher, the Store, a hook or the Observer hangs, a warning names
+// it. The Publisher and the Store first get at least ten seconds beyond their
+// time limits. The Store's method Cached is not watched.
+//
+// If the Store or a hook fails again and again, or if many calls hang, the
+// first three failures are logged, and then one summary a minute. If the
+// Observer or Resumption hangs for all accounts, the warnings end after 32
+// calls. Engine.Hooks still counts the later ones.
 
 // record logs a record for an account in the background.
 func (h *hostCode) record(account string, level slog.Level, text string, attrs ...slog.Attr) {
