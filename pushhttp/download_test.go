@@ -328,3 +328,15 @@ func assertReplays(t *testing.T, file string) {
 	})
 	require.ErrorIs(t, r.Run(trace.NewReader(strings.NewReader(file))), io.EOF)
 }
+
+func TestDownloadControlsNoTerminal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, nil)
+		defer s.Close(t.Context())
+		id := s.asleep(juliet, phone)
+		s.raise(push.StanzaQueued{Session: id, Stanza: chat("a\u009b2J\u202eb", juliet)})
+		text := s.get("trace?jid=" + juliet).Body.String()
+		assert.Contains(t, text, `a\u009b2J\u202eb`)
+		assert.False(t, strings.ContainsAny(text, "\u009b\u202e"))
+	})
+}

@@ -29,3 +29,18 @@ func TestWriterUntil(t *testing.T) {
 		assert.Equal(t, ev, rec.Event)
 	}
 }
+
+// A stranger chooses the text, and an operator reads the recording with tail.
+func TestLineControlsNoTerminal(t *testing.T) {
+	for _, node := range []string{"a\u009b2J\u202eb", "\x7f", "é\\\u009b\"😀", `\u009b`} {
+		ev := push.PushEnable{
+			Session: push.SessionID{Account: "juliet@example.com", ID: "s1"},
+			Key:     push.Key{Service: "push.example.net", Node: node},
+		}
+		line := trace.NewWriter(false).Event(time.Unix(1767225600, 0), 1, ev, nil)
+		assert.False(t, bytes.ContainsAny(line, "\x7f\u009b\u202e"), "%q", line)
+		rec, err := trace.NewReader(bytes.NewReader(line)).Next()
+		require.NoError(t, err)
+		assert.Equal(t, node, rec.Event.(push.PushEnable).Node)
+	}
+}

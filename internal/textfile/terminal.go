@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"unicode"
 	"unicode/utf8"
 )
@@ -35,6 +36,10 @@ type JSONWriter struct{ W io.Writer }
 
 // Write implements io.Writer. text must not end within a character.
 func (w JSONWriter) Write(text []byte) (int, error) {
+	// Most text is ASCII, and each line of a recording passes here.
+	if !slices.ContainsFunc(text, func(b byte) bool { return b > '~' }) {
+		return w.W.Write(text)
+	}
 	escaped := make([]byte, 0, len(text))
 	for _, r := range string(text) {
 		if r > '~' && unicode.In(r, unicode.Cc, unicode.Bidi_Control) {
