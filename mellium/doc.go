@@ -62,9 +62,10 @@
 // # Ping the clients
 //
 // A phone stays silent while the server believes in its connection. So ping
-// each client about once a minute, and disconnect one that does not answer. Its
-// phone then rings for the messages that it may have missed. On a slow link, a
-// ping can wait behind other stanzas, so spare a client that sends anything:
+// each client about once a minute, and disconnect one that stays silent for 30
+// seconds after a ping. Its phone then rings for the messages that it may have
+// missed. On a slow link, a ping can wait behind other stanzas, so spare a
+// client that sends anything:
 //
 //	var heard atomic.Bool
 //	c.Received = func(pushhost.Tokens) { heard.Store(true) } // before c.Serve
@@ -84,7 +85,8 @@
 // answered in c.Received, which is called before the answer is reported.
 //
 // An answer also confirms the messages that you have sent since its ping. If
-// the connection dies within that round trip, the phone stays silent for them.
+// the connection dies within that round trip, the phone stays silent for them,
+// and only an archive still has them.
 //
 // # Route messages
 //
@@ -115,7 +117,10 @@
 //	}
 //
 // A write succeeds even if the client hangs. So without an archive or stream
-// management, a phone can ring for a message that is lost.
+// management, keep each message that you would store offline, until c.Received
+// is called after it. After c.Push.Close, send the kept messages to the session
+// that has replaced c, or else store them offline and call host.Offline. The
+// next login can then get a message twice.
 //
 // Also call host.Offline for each new subscription request, and host.SignOut
 // when an account gets a new password or is deleted.

@@ -20,6 +20,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -56,6 +57,66 @@ func ringsAfterMessage(t *testing.T, h offlineHabits, end func(*offlineServer, D
 		rings = s.service.await(1, time.Hour)
 	})
 	return rings
+}
+
+func TestGuideKeepsMessageOfHangingClient(t *testing.T) {
+	for name, c := range map[string]struct {
+		habits       offlineHabits
+		hanging      string        // the resource of the client that hangs
+		loginAfter   time.Duration // when the phone logs in again
+		rings, finds int
+	}{
+		"the phone hangs":        {hanging: "phone", loginAfter: time.Minute, rings: 1, finds: 1},
+		"the laptop hangs":       {hanging: "laptop", loginAfter: time.Minute, rings: 1, finds: 1},
+		"the app connects again": {hanging: "phone", loginAfter: 5 * time.Second, finds: 1},
+		"the server forgets": {
+			habits:  offlineHabits{forgetsWritten: true},
+			hanging: "phone", loginAfter: time.Minute, rings: 1,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := &story{t: t, service: newPushService(t)}
+				server := newOfflineServer(t, c.habits, s.service.serve)
+				var latest *hangingConn
+				s.server = Clients(t, ClientConfig{Dial: func() (net.Conn, error) {
+					conn, err := server.dial()
+					latest = &hangingConn{Conn: conn}
+					return latest, err
+				}})
+				s.connectAndEnable("juliet", "phone").Close()
+				s.connect("juliet", c.hanging)
+				latest.hangs.Store(true)
+				server.fromRemote(s.message("juliet", body))
+				time.Sleep(c.loginAfter)
+
+				s.connect("juliet", "phone")
+				time.Sleep(time.Hour)
+				assert.Len(t, s.service.take(), c.rings)
+				assert.Equal(t, c.finds, strings.Count(latest.received.String(), "<body"))
+			})
+		})
+	}
+}
+
+// A hangingConn is the connection of a client. While it hangs, the server's
+// writes succeed, but the client gets nothing.
+type hangingConn struct {
+	net.Conn
+	hangs    atomic.Bool
+	received double.Log
+}
+
+func (c *hangingConn) Read(p []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(p)
+		if err != nil {
+			return 0, err
+		}
+		if !c.hangs.Load() {
+			return c.received.Write(p[:n])
+		}
+	}
 }
 
 func TestIntegrationNamesMistakesOfOfflineStorage(t *testing.T) {
@@ -128,11 +189,16 @@ type offlineHabits struct {
 	routesOnlyBody   bool
 	storesOnlyBody   bool
 	neverPings       bool
+	forgetsWritten   bool
 	bouncesReplies   bool
 }
 
 func hasText(message *element.Element) bool       { return message.Find("body") != nil }
 func isNoChatState(message *element.Element) bool { return message.Find("composing") == nil }
+
+func isPersonal(e *element.Element) bool {
+	return e.Name.Local == "message" && e.Get("type") != "groupchat"
+}
 
 func onlyBody(message *element.Element) *element.Element {
 	return message.Without(func(child *element.Element) bool { return child.Name.Local != "body" })
@@ -159,6 +225,8 @@ type offlineSession struct {
 	push        *pushhost.Session
 	isAvailable bool
 	awaitsPong  atomic.Bool
+	heard       atomic.Int64       // counts the client's elements
+	kept        []*element.Element // the messages since the last of them
 }
 
 func newOfflineServer(t testing.TB, h offlineHabits, service func([]byte) [][]byte) *offlineServer {
@@ -257,6 +325,7 @@ func (s *offlineServer) serve(conn net.Conn) {
 		open()
 	}
 	if err == element.ErrClosed {
+		s.confirm(c)
 		c.push.FromClient(pushhost.XML(`</stream:stream>`))
 	}
 	s.mu.Lock()
@@ -264,6 +333,22 @@ func (s *offlineServer) serve(conn net.Conn) {
 	s.sessions = slices.DeleteFunc(s.sessions, func(o *offlineSession) bool { return o == c })
 	c.push.Close()
 	close(c.out)
+	successor := slices.IndexFunc(s.sessions, func(o *offlineSession) bool { return o.jid == c.jid })
+	for _, message := range c.kept {
+		if successor >= 0 {
+			s.send(s.sessions[successor], message)
+		} else {
+			s.storeOffline(addr.Bare(c.jid), message)
+		}
+	}
+}
+
+// confirm records that a client has sent something, and so has its messages.
+func (s *offlineServer) confirm(c *offlineSession) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c.heard.Add(1)
+	c.kept = nil
 }
 
 // handle handles an element of a client.
@@ -272,6 +357,7 @@ func (s *offlineServer) handle(c *offlineSession, e *element.Element) {
 	if isPong { // after FromClient, a message could slip between without a ping
 		c.awaitsPong.Store(false)
 	}
+	s.confirm(c)
 	answer := c.push.FromClient(pushhost.XML(e.String()))
 	const result = `<iq type="result" id=%q>%s</iq>`
 	s.mu.Lock()
@@ -283,6 +369,11 @@ func (s *offlineServer) handle(c *offlineSession, e *element.Element) {
 	case e.Find("bind") != nil:
 		c.jid += "/" + e.Find("resource").Text()
 		c.push = s.host.Open(pushhost.Client{JID: c.jid})
+		for _, old := range s.sessions {
+			if old.jid == c.jid {
+				old.conn.Close()
+			}
+		}
 		s.sessions = append(s.sessions, c)
 		s.send(c, mustParse(result, e.Get("id"),
 			`<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"><jid>`+c.jid+`</jid></bind>`))
@@ -308,9 +399,18 @@ func (s *offlineServer) handle(c *offlineSession, e *element.Element) {
 func (s *offlineServer) send(c *offlineSession, e *element.Element) {
 	c.push.ToClient(pushhost.XML(e.String()))
 	c.out <- e.String()
+	if isPersonal(e) && s.stores(e) && !s.forgetsWritten {
+		c.kept = append(c.kept, e)
+	}
 	needsPing := e.Name.Local == "message" && isNoChatState(e) && !s.neverPings
 	if needsPing && !c.awaitsPong.Swap(true) {
 		s.send(c, mustParse(`<iq type="get" id="ping"><ping xmlns="urn:xmpp:ping"/></iq>`))
+		heard := c.heard.Load()
+		time.AfterFunc(30*time.Second, func() {
+			if c.heard.Load() == heard {
+				c.conn.Close()
+			}
+		})
 	}
 }
 
@@ -342,13 +442,21 @@ func (s *offlineServer) route(e *element.Element) {
 	for _, c := range to {
 		s.send(c, e)
 	}
-	if e.Name.Local != "message" || e.Get("type") == "groupchat" {
-		return
-	}
-	if (len(to) == 0 || s.reportsDelivered) && s.reports(e) {
+	switch {
+	case !isPersonal(e):
+	case len(to) == 0:
+		s.storeOffline(account, e)
+	case s.reportsDelivered && s.reports(e):
 		s.host.Offline(account, pushhost.XML(e.String()))
 	}
-	if len(to) == 0 && s.stores(e) {
+}
+
+// storeOffline stores and reports a message. s.mu must be held.
+func (s *offlineServer) storeOffline(account string, e *element.Element) {
+	if s.reports(e) {
+		s.host.Offline(account, pushhost.XML(e.String()))
+	}
+	if s.stores(e) {
 		if s.storesOnlyBody {
 			e = onlyBody(e)
 		}
