@@ -51,6 +51,8 @@
 //   - jackal accepts messages during [Module.Stop], and they notify nobody.
 //   - cmd/jackal-push allows 30 seconds for a stop. If Docker kills it after
 //     ten, alerts can be lost or repeated.
+//   - Publishes to other servers come from the first domain, because jackal
+//     federates no other one. A push service can refuse them.
 //
 // [README]: https://github.com/xmpp-push/push/blob/main/hosts/jackal/README.md
 // [the guide]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md
@@ -77,6 +79,7 @@ import (
 	"github.com/ortuman/jackal/pkg/router"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -156,10 +159,15 @@ func New(s Server, cfg Config) (*Module, error) {
 		return nil, errors.New("jackal: AckDelay and HibernateTime must not be negative; " +
 			"use 0 for the default")
 	}
-	m := &Module{Server: s, cfg: cfg}
+	m := &Module{Server: s, cfg: cfg, routers: make(map[string]*push.Router)}
 	m.Logger = kitlog.With(s.Logger, "module", ModuleName, "xep", "0357")
 	m.sessions.init()
-	m.createRouters()
+	for _, domain := range s.Hosts.HostNames() {
+		send := func(ctx context.Context, to string, xml []byte) error {
+			return m.send(ctx, domain, to, xml)
+		}
+		m.routers[addr.Spelled(domain)] = &push.Router{Host: domain, Send: send}
+	}
 	m.cfg.Push.Host = s.Hosts.DefaultHostName()
 	m.cfg.Push.Publisher = push.PublisherFunc(m.publish)
 	m.cfg.Push.Resumption = m

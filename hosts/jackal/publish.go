@@ -2,6 +2,7 @@ package jackal
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,29 +21,23 @@ import (
 // This file sends publishes to push services, and handles the stanzas of
 // components.
 
-// publish sends a notification from the domain of its account.
+// publish sends a notification from the domain of its account, if jackal can.
+//
+// jackal opens each stream to another server in the name of its first domain
+// (Session.OpenStream in pkg/session/session.go), and that server ends the
+// stream for any other sender. So only a component can get another one.
 func (m *Module) publish(ctx context.Context, n *push.Notification) error {
-	return m.routerOf(addr.Domain(n.Account)).Publish(ctx, n)
-}
-
-// createRouters gives each domain of the server a Router.
-func (m *Module) createRouters() {
-	m.routers = make(map[string]*push.Router)
-	for _, domain := range m.Hosts.HostNames() {
-		send := func(ctx context.Context, to string, xml []byte) error {
-			return m.send(ctx, domain, to, xml)
-		}
-		m.routers[addr.Spelled(domain)] = &push.Router{Host: domain, Send: send}
+	from := m.cfg.Push.Host
+	if m.Components.IsComponentHost(addr.Domain(addr.Bare(n.Service))) {
+		from = addr.Domain(n.Account)
 	}
+	return m.routerOf(from).Publish(ctx, n)
 }
 
 // routerOf returns the Router of a domain. For a domain that the server did not
 // have at its start, it returns that of the first domain.
 func (m *Module) routerOf(domain string) *push.Router {
-	if r := m.routers[addr.Spelled(domain)]; r != nil {
-		return r
-	}
-	return m.routers[addr.Spelled(m.cfg.Push.Host)]
+	return cmp.Or(m.routers[addr.Spelled(domain)], m.routers[addr.Spelled(m.cfg.Push.Host)])
 }
 
 // send routes a publish to a push service. jackal's router ignores components,
@@ -62,13 +57,7 @@ func (m *Module) send(ctx context.Context, from, to string, xml []byte) error {
 		// would drop the replies.
 		return &push.ReplyError{Type: "cancel", Condition: "service-unavailable"}
 	}
-	// Router.Route uses the stream of the first domain, on which other servers
-	// refuse any other sender (router.route in pkg/router/router.go).
-	if from == m.cfg.Push.Host || m.Router.S2S() == nil {
-		_, err = m.Router.Route(ctx, iq)
-	} else {
-		err = m.Router.S2S().Route(ctx, iq, from)
-	}
+	_, err = m.Router.Route(ctx, iq)
 	switch {
 	case errors.Is(err, router.ErrRemoteServerNotFound):
 		return &push.ReplyError{Type: "cancel", Condition: "remote-server-not-found"}

@@ -91,7 +91,8 @@ func (d *srv) serve(c net.Conn) {
 
 // TestPublishToOtherServer sends a publish to another server, whose reply must
 // count. The push service is an account there, for which that server returns
-// service-unavailable.
+// service-unavailable. The publish for the second domain arrives only if it is
+// sent from the first.
 func TestPublishToOtherServer(t *testing.T) {
 	testenv.Long(t)
 	for _, domain := range []string{"localhost", secondDomain} {
@@ -140,7 +141,7 @@ func publishToOtherServer(t *testing.T, domain string) {
 	addUsers(t, dir)
 	ts := startWith(t, dir, cfg, func(c *jackalserver.Config) {
 		addSecondDomain(c)
-		listen(domain)(c)
+		listen("localhost")(c)
 	})
 	c := ts.login(juliet, nil)
 	c.request(`<enable xmlns='urn:xmpp:push:0' jid='romeo@shakespeare.example' node='phone'/>`)
