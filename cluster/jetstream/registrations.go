@@ -152,8 +152,8 @@ func (n *Node) updateKnown(r bucketEntry) {
 	}
 }
 
-// bucketReader reads the bucket of registrations for a Node. Only the methods
-// isCurrent and awaitRead may be called while catchUp runs.
+// bucketReader reads the bucket of registrations for a Node. Only the method
+// isCurrent may be called while catchUp runs.
 type bucketReader struct {
 	node *Node
 	// readAt is the time at which the last successful read began, as a duration
@@ -177,17 +177,6 @@ func (r *bucketReader) isCurrent(uptime time.Duration) bool {
 	at := time.Duration(r.readAt.Load())
 	lease := r.node.cfg.Lease
 	return at >= timing.ConfirmSlow(lease) && uptime-at <= timing.Behind(lease)
-}
-
-// awaitRead waits until this node has read all entries that the bucket has now.
-func (r *bucketReader) awaitRead(ctx context.Context) error {
-	called := r.node.uptime()
-	for time.Duration(r.readAt.Load()) < called {
-		if !sleep(ctx, 50*time.Millisecond) {
-			return ctx.Err()
-		}
-	}
-	return nil
 }
 
 // catchUp reads the entries that this node has not read yet. It is called at

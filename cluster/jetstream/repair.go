@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"context"
-	"fmt"
 	"hash/crc32"
 	"log/slog"
 	"time"
@@ -21,10 +20,10 @@ import (
 // registrations of the missing part.
 //
 // So a manifest names a record of the log, its anchor. The anchor is deleted
-// before any later change of registrations; see partition.Owner.recordChange
-// and purgeReplaced. A new owner that misses the anchor or the manifest takes
-// the registrations from the bucket. No other owner does, because the bucket
-// can lag behind a removal.
+// before any later change of registrations; see partition.Owner.show and
+// purgeReplaced. A new owner that misses the anchor or the manifest takes the
+// registrations from the bucket. No other owner does, because the bucket can
+// lag behind a removal.
 //
 // README.md lists the gaps that an owner does not notice.
 
@@ -33,8 +32,11 @@ import (
 func (l *localPartition) repairSnapshot(ctx context.Context, snapshot []byte) ([]byte, error) {
 	n := l.node
 	n.log.limited(slog.LevelError, gapText, l.number, partition.ErrDamaged)
-	if err := n.registrations.awaitRead(ctx); err != nil {
-		return nil, fmt.Errorf("registrations were not read: %w", err)
+	// This node must know all accounts of the bucket, or it would remove some.
+	for n.isBehind() {
+		if !sleep(ctx, 50*time.Millisecond) {
+			return nil, ctx.Err()
+		}
 	}
 	// A large partition can take longer than ctx allows.
 	accounts, err := n.accountsAt(n.ctx, l.queue.revisionsExcept(nil))
@@ -59,10 +61,8 @@ func (n *Node) readAccount(account string) ([]push.Registration, bool, error) {
 		return nil, false, err
 	}
 	var entry bucketEntry
-	if err := partition.Decode(value, &entry); err != nil {
-		return nil, false, err
-	}
-	return entry.Registrations, !entry.Short, nil
+	err = partition.Decode(value, &entry)
+	return entry.Registrations, !entry.Short, err
 }
 
 // An anchor identifies a message with records in the log.
@@ -73,15 +73,13 @@ type anchor struct {
 	Sum uint32 `json:"sum"`
 }
 
-// hasGap reports whether a part of a partition's history is missing. The caller
-// has just written the manifest m. If it no longer owns the partition, the
-// error can be partition.ErrFenced.
-func (s *streams) hasGap(ctx context.Context, timeout time.Duration, p int,
+// lacksAnchor reports whether the log lacks the anchor of m, which the caller
+// has just written. If the caller no longer owns the partition, the error can
+// be partition.ErrFenced.
+func (s *streams) lacksAnchor(ctx context.Context, timeout time.Duration, p int,
 	m manifest) (bool, error) {
-	if m.Lost || m.Anchor.Seq > m.Epoch {
-		return true, nil
-	}
-	next, err := s.nextFromLeader(ctx, timeout, s.names.stream, s.names.records(p), m.Anchor.Seq)
+	start := min(m.Anchor.Seq, m.Epoch) // a new log can end before the anchor
+	next, err := s.nextFromLeader(ctx, timeout, s.names.stream, s.names.records(p), start)
 	if err != nil {
 		return false, err
 	}

@@ -113,12 +113,12 @@ func TestFormerOwnerSeesNoGap(t *testing.T) {
 		require.NoError(t, n.append(n.names.records(0), record, time.Minute))
 	}
 	m := manifest{Epoch: 2, Anchor: anchor{1, crc32.ChecksumIEEE(record)}}
-	hasGap, err := n.hasGap(t.Context(), time.Minute, 0, m)
+	hasGap, err := n.lacksAnchor(t.Context(), time.Minute, 0, m)
 	require.NoError(t, err)
 	require.False(t, hasGap)
 
 	n.purgeReplaced(t.Context(), 0, 3, 3, 1)
-	_, err = n.hasGap(t.Context(), time.Minute, 0, m)
+	_, err = n.lacksAnchor(t.Context(), time.Minute, 0, m)
 	assert.ErrorIs(t, err, partition.ErrFenced)
 }
 
@@ -153,13 +153,13 @@ func TestWayOutOfDeletedLog(t *testing.T) {
 	s.requirePhones()
 }
 
-func TestRestartFillsPurgedBucket(t *testing.T) {
+func TestRestartFillsDeletedBucket(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.changePhones()
 	s.shortenLog()
-	s.purge(registrationsStream)
+	s.delete(registrationsStream)
 	s.stop()
 	s.join()
 	s.requirePhones()

@@ -37,7 +37,8 @@ type Config struct {
 	// Dir instead.
 	//
 	// If Cluster is set, Start refuses a directory with streams that a single
-	// server has used. See "More or fewer servers" in ../README.md.
+	// server has used:
+	// https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#more-or-fewer-servers
 	Dir string
 	// Node is the server's name, which must be unique in the cluster. It is
 	// required if Cluster is set. Otherwise the default is "push".

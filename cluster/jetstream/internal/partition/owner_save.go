@@ -50,15 +50,6 @@ func (o *Owner) maybeSave(now time.Time) {
 	}
 }
 
-// recordChange writes a record after a change of registrations, because a quiet
-// owner writes no other. The snapshot that deletes the change from the log then
-// also deletes the last record of the previous snapshot. If a backup brings
-// that snapshot back, the missing record reveals the gap.
-func (o *Owner) recordChange() {
-	o.changeRecorded = true
-	o.pending = append(o.pending, Tick{o.position()})
-}
-
 // WantsSnapshot reports whether a snapshot is worth waiting for. During a
 // handover it is not, because the next owner finds the same data in the log.
 func (o *Owner) WantsSnapshot() bool {

@@ -141,7 +141,7 @@ func TestSaveWhileEndIsInFlight(t *testing.T) {
 	}
 	enable := push.PushEnable{Session: push.SessionID{Account: ref.Account}, Key: ref.Key}
 	receive(2, enable, fromRomeo("m1"))
-	o.Appended(at(0), 3, nil) // see Owner.recordChange
+	o.Appended(at(0), 3, nil) // see Owner.show
 	require.True(t, o.Begin(at(0), ref))
 	o.Appended(at(0), 4, nil)
 	receive(5, fromRomeo("m2"))

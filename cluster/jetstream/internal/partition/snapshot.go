@@ -229,9 +229,8 @@ func Repair(policy *push.Policy, version int, snapshot []byte, accounts []string
 			continue
 		}
 		a := s.account(name, true)
-		var eff push.Effects
-		a.Load(list, s.now, &eff)
-		s.addEffects(a, &eff, new(Out))
+		a.Load(list, s.now, new(push.Effects))
+		a.registered = len(a.Registrations()) > 0
 		s.settle(a)
 	}
 	return sealSnapshot(version, s.snapshot(), 0, 0), nil
