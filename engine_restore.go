@@ -253,6 +253,7 @@ func (e *Engine) ownsSnapshot(k Kept, logged map[string]bool) bool {
 // ownsSnapshot to leave a snapshot to the Engine that owns it. Otherwise two
 // Engines would send the same notification. The variable is global, because
 // Engines do not know each other, and a Keeper has no method to record a claim.
+// Revive and the inspector use it through otherEngines.
 var storeClaims = struct {
 	sync.Mutex
 	of map[string][]weak.Pointer[Engine]
@@ -312,27 +313,24 @@ func isClaimed(host string) bool {
 	})
 }
 
-// otherEngine returns the open Engine of this process that uses e's Store for
-// the domain of an account. It returns nil if there is none, or if the domain
-// is that of e. It does not recognise two Stores with one database.
-func (e *Engine) otherEngine(account string) *Engine {
-	domain := addr.Domain(account)
-	if domain == e.cfg.Host {
-		return nil
-	}
+// otherEngines returns the open Engines of this process that use e's Store with
+// another Host. It does not recognise two Stores with one database.
+func (e *Engine) otherEngines() (others []*Engine) {
 	storeClaims.Lock()
 	defer storeClaims.Unlock()
-	for _, p := range storeClaims.of[domain] {
-		other := p.Value()
-		if other == nil {
-			continue
-		}
-		// Each Engine can have its own wrapper around the Keeper.
-		if isSameStore(other.cfg.Store, e.cfg.Store) || isSameStore(other.keeper, e.keeper) {
-			return other
+	for host, claims := range storeClaims.of {
+		for _, p := range claims {
+			other := p.Value()
+			if other == nil || host == e.cfg.Host {
+				continue
+			}
+			// Each Engine can have its own wrapper around the Keeper.
+			if isSameStore(other.cfg.Store, e.cfg.Store) || isSameStore(other.keeper, e.keeper) {
+				others = append(others, other)
+			}
 		}
 	}
-	return nil
+	return others
 }
 
 // isSameStore reports whether a and b are equal and not nil. It returns false

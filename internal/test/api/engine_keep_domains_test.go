@@ -79,7 +79,7 @@ func TestDomainsShareKeeper(t *testing.T) {
 	}
 }
 
-// TestChangedHost follows the advice in the comment of Config.Host.
+// TestChangedHost follows the advice in the comment of Keeper.
 func TestChangedHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := NewMemoryStore()
@@ -124,6 +124,7 @@ func removeHosts(t *testing.T, store *MemoryStore) {
 }
 
 // Juliet's laptop is online, so her Engine keeps her disabled phone in memory.
+// That Engine serves several domains, and its Host is not hers.
 func TestReviveAtEngineOfOtherDomain(t *testing.T) {
 	type noKeeper struct {
 		Store
@@ -140,7 +141,9 @@ func TestReviveAtEngineOfOtherDomain(t *testing.T) {
 				svc.Reply = func(context.Context, *Notification) error {
 					return &ReplyError{Type: "cancel", Condition: "item-not-found"}
 				}
-				own := newEngine(t, Config{Store: store, Publisher: &svc})
+				own, err := New(Config{Host: "own.test", Store: store, Publisher: &svc})
+				require.NoError(t, err)
+				defer own.Close(t.Context())
 				other, err := New(Config{Host: "other.test", Store: store, Publisher: accept})
 				require.NoError(t, err)
 				defer other.Close(t.Context())
