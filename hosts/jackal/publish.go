@@ -2,7 +2,6 @@ package jackal
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,17 +26,11 @@ import (
 // (Session.OpenStream in pkg/session/session.go), and that server ends the
 // stream for any other sender. So only a component can get another one.
 func (m *Module) publish(ctx context.Context, n *push.Notification) error {
-	from := m.cfg.Push.Host
-	if m.Components.IsComponentHost(addr.Domain(addr.Bare(n.Service))) {
-		from = addr.Domain(n.Account)
+	r := m.routers[addr.Domain(n.Account)]
+	if r == nil || !m.Components.IsComponentHost(addr.Domain(addr.Bare(n.Service))) {
+		r = m.routers[addr.Spelled(m.cfg.Push.Host)]
 	}
-	return m.routerOf(from).Publish(ctx, n)
-}
-
-// routerOf returns the Router of a domain. For a domain that the server did not
-// have at its start, it returns that of the first domain.
-func (m *Module) routerOf(domain string) *push.Router {
-	return cmp.Or(m.routers[addr.Spelled(domain)], m.routers[addr.Spelled(m.cfg.Push.Host)])
+	return r.Publish(ctx, n)
 }
 
 // send routes a publish to a push service. jackal's router ignores components,
@@ -87,8 +80,13 @@ func (m *Module) handleReply(iq *stravaganza.IQ, domain string) bool {
 	if !isReply || iq.FromJID().Domain() != domain {
 		return false
 	}
-	handled, _ := m.routerOf(iq.ToJID().Domain()).ReadReply(newTokens(iq))
-	return handled
+	// jackal addresses a reply without a recipient to its first domain.
+	for _, r := range m.routers {
+		if handled, _ := r.ReadReply(newTokens(iq)); handled {
+			return true
+		}
+	}
+	return false
 }
 
 // parseIQ converts an IQ from XML to jackal's type. If the attributes from and
