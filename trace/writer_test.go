@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"testing"
 	"time"
+	"unicode"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -32,13 +33,20 @@ func TestWriterUntil(t *testing.T) {
 
 // A stranger chooses the text, and an operator reads the recording with tail.
 func TestLineControlsNoTerminal(t *testing.T) {
-	for _, node := range []string{"a\u009b2J\u202eb", "\x7f", "é\\\u009b\"😀", `\u009b`} {
+	isControl := func(r rune) bool { return r > '~' && unicode.In(r, unicode.Cc, unicode.Bidi_Control) }
+	nodes := []string{"é\\\u009b\"😀", `\u009b`}
+	for r := range unicode.MaxRune {
+		if isControl(r) {
+			nodes = append(nodes, "a"+string(r)+"b")
+		}
+	}
+	for _, node := range nodes {
 		ev := push.PushEnable{
 			Session: push.SessionID{Account: "juliet@example.com", ID: "s1"},
 			Key:     push.Key{Service: "push.example.net", Node: node},
 		}
 		line := trace.NewWriter(false).Event(time.Unix(1767225600, 0), 1, ev, nil)
-		assert.False(t, bytes.ContainsAny(line, "\x7f\u009b\u202e"), "%q", line)
+		assert.False(t, bytes.ContainsFunc(line, isControl), "%q", line)
 		rec, err := trace.NewReader(bytes.NewReader(line)).Next()
 		require.NoError(t, err)
 		assert.Equal(t, node, rec.Event.(push.PushEnable).Node)

@@ -36,8 +36,10 @@ type JSONWriter struct{ W io.Writer }
 
 // Write implements io.Writer. text must not end within a character.
 func (w JSONWriter) Write(text []byte) (int, error) {
-	// Most text is ASCII, and each line of a recording passes here.
-	if !slices.ContainsFunc(text, func(b byte) bool { return b > '~' }) {
+	// Each line of a recording passes here, so look first for the bytes with
+	// which these characters begin.
+	begins := func(b byte) bool { return b == 0x7f || b == 0xc2 || b == 0xd8 || b == 0xe2 }
+	if !slices.ContainsFunc(text, begins) {
 		return w.W.Write(text)
 	}
 	escaped := make([]byte, 0, len(text))
