@@ -118,9 +118,10 @@
 //
 // A write succeeds even if the client hangs. So without an archive or stream
 // management, keep each message that you would store offline, until c.Received
-// is called after it. After c.Push.Close, send the kept messages to the session
-// that has replaced c, or else store them offline and call host.Offline. The
-// next login can then get a message twice.
+// is called after it. After c.Push.Close, send each kept message to a session
+// of the account that has begun since that message. If there is none, store the
+// message offline, and call host.Offline. The next login can then get a message
+// twice.
 //
 // Also call host.Offline for each new subscription request, and host.SignOut
 // when an account gets a new password or is deleted.

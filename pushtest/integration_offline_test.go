@@ -66,9 +66,10 @@ func TestGuideKeepsMessageOfHangingClient(t *testing.T) {
 		loginAfter   time.Duration // when the phone logs in again
 		rings, finds int
 	}{
-		"the phone hangs":        {hanging: "phone", loginAfter: time.Minute, rings: 1, finds: 1},
-		"the laptop hangs":       {hanging: "laptop", loginAfter: time.Minute, rings: 1, finds: 1},
-		"the app connects again": {hanging: "phone", loginAfter: 5 * time.Second, finds: 1},
+		"the phone hangs":         {hanging: "phone", loginAfter: time.Minute, rings: 1, finds: 1},
+		"the laptop hangs":        {hanging: "laptop", loginAfter: time.Minute, rings: 1, finds: 1},
+		"the app connects again":  {hanging: "phone", loginAfter: 5 * time.Second, finds: 1},
+		"the app opens meanwhile": {hanging: "laptop", loginAfter: 5 * time.Second, finds: 1},
 		"the server forgets": {
 			habits:  offlineHabits{forgetsWritten: true},
 			hanging: "phone", loginAfter: time.Minute, rings: 1,
@@ -216,6 +217,7 @@ type offlineServer struct {
 	sessions []*offlineSession
 	stored   map[string][]*element.Element // by account
 	bounces  int
+	logins   int
 }
 
 type offlineSession struct {
@@ -225,8 +227,14 @@ type offlineSession struct {
 	push        *pushhost.Session
 	isAvailable bool
 	awaitsPong  atomic.Bool
-	heard       atomic.Int64       // counts the client's elements
-	kept        []*element.Element // the messages since the last of them
+	heard       atomic.Int64  // counts the client's elements
+	kept        []keptMessage // the messages since the last of them
+	login       int           // the value of offlineServer.logins after this login
+}
+
+type keptMessage struct {
+	message *element.Element
+	logins  int // the value of offlineServer.logins when the message was written
 }
 
 func newOfflineServer(t testing.TB, h offlineHabits, service func([]byte) [][]byte) *offlineServer {
@@ -333,12 +341,15 @@ func (s *offlineServer) serve(conn net.Conn) {
 	s.sessions = slices.DeleteFunc(s.sessions, func(o *offlineSession) bool { return o == c })
 	c.push.Close()
 	close(c.out)
-	successor := slices.IndexFunc(s.sessions, func(o *offlineSession) bool { return o.jid == c.jid })
-	for _, message := range c.kept {
-		if successor >= 0 {
-			s.send(s.sessions[successor], message)
+	account := addr.Bare(c.jid)
+	for _, kept := range c.kept {
+		newer := slices.IndexFunc(s.sessions, func(o *offlineSession) bool {
+			return addr.Bare(o.jid) == account && o.login > kept.logins
+		})
+		if newer >= 0 {
+			s.send(s.sessions[newer], kept.message)
 		} else {
-			s.storeOffline(addr.Bare(c.jid), message)
+			s.storeOffline(account, kept.message)
 		}
 	}
 }
@@ -374,6 +385,8 @@ func (s *offlineServer) handle(c *offlineSession, e *element.Element) {
 				old.conn.Close()
 			}
 		}
+		s.logins++
+		c.login = s.logins
 		s.sessions = append(s.sessions, c)
 		s.send(c, mustParse(result, e.Get("id"),
 			`<bind xmlns="urn:ietf:params:xml:ns:xmpp-bind"><jid>`+c.jid+`</jid></bind>`))
@@ -400,7 +413,7 @@ func (s *offlineServer) send(c *offlineSession, e *element.Element) {
 	c.push.ToClient(pushhost.XML(e.String()))
 	c.out <- e.String()
 	if isPersonal(e) && s.stores(e) && !s.forgetsWritten {
-		c.kept = append(c.kept, e)
+		c.kept = append(c.kept, keptMessage{e, s.logins})
 	}
 	needsPing := e.Name.Local == "message" && isNoChatState(e) && !s.neverPings
 	if needsPing && !c.awaitsPong.Swap(true) {
