@@ -39,7 +39,7 @@ var ErrInvalid = errors.New("ownapp: invalid request")
 // If several Hosts or processes share a Store, make the calls for an account at
 // the Host that has its sessions. The others can miss a removal for some
 // minutes, and a new token for as long as the user has a session. A Listener of
-// package sqlstore refreshes them. With SQLite, and within one process, that
+// package sqlstore refreshes them. With SQLite, or within one process, that
 // also needs your call of Store.Announce.
 type Devices struct {
 	publisher *publisher

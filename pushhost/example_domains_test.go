@@ -12,7 +12,7 @@ import (
 )
 
 // routers is a Publisher that sends each notification from the domain of its
-// account. With package webpush, it belongs into webpush.Config.Next.
+// account. With package webpush, it belongs in webpush.Config.Next.
 type routers struct {
 	// route sends a stanza from one of the server's domains, as Router.Send
 	// describes.

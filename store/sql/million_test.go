@@ -102,7 +102,7 @@ func (s *bigServer) stop() {
 	defer cancel()
 	err := s.host.Close(ctx)
 	var lost *push.UnsentError
-	if len(s.sessions) > 100_000 && errors.As(err, &lost) { // see push.Config.Keep
+	if len(s.sessions) > 100_000 && errors.As(err, &lost) { // see push.KeepMode
 		assert.Zero(s, len(lost.Unsent)+len(lost.Undecided))
 		assert.NotContains(s, err.Error(), "Keeper has failed")
 	} else if err != nil {
