@@ -135,14 +135,16 @@ func start(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := cfg.claimDir(); err != nil {
-		_ = lock.Close()
-		return nil, err
-	}
 	e, err := run(cfg, o, until)
 	if err != nil {
 		_ = lock.Close()
 		return nil, err
+	}
+	// A full disk must not prevent the start, so these errors are ignored.
+	if cfg.Cluster == "" {
+		_ = os.WriteFile(filepath.Join(cfg.Dir, aloneMark), nil, 0o600)
+	} else {
+		_ = os.Remove(filepath.Join(cfg.Dir, aloneMark))
 	}
 	e.lock = lock
 	return e, nil
@@ -175,39 +177,22 @@ func lockDir(dir string, until time.Time) (*os.File, error) {
 	}
 }
 
-// claimDir returns an error if a server of a cluster would start with streams
-// that a single server has used. A cluster deletes streams that it does not
-// know (checkForOrphans in server/jetstream_cluster.go), and takes changed ones
-// for good copies.
-//
-// A single server may start in the directory of a cluster, so that the last
-// disk can be rescued. claimDir then leaves a mark there.
-func (cfg Config) claimDir() error {
-	store := filepath.Join(cfg.Dir, server.JetStreamStoreDir)
-	system := filepath.Join(store, server.DEFAULT_SYSTEM_ACCOUNT)
-	mark := filepath.Join(system, "push.single")
-	// See setupMetaGroup in server/jetstream_cluster.go.
-	wasInCluster := exists(filepath.Join(system, "_js_"))
-	// Errors are left to NATS. A full disk must not prevent the start.
-	streams, _ := os.ReadDir(filepath.Join(store, server.DEFAULT_GLOBAL_ACCOUNT, "streams"))
-	switch {
-	case cfg.Cluster == "":
-		if wasInCluster {
-			_ = os.WriteFile(mark, nil, 0o600)
-		}
-	case len(streams) == 0:
-		_ = os.Remove(mark)
-	case !wasInCluster || exists(mark):
-		return fmt.Errorf("embedded: Config.Dir %q was used by a single server, "+
-			"and a cluster would lose registrations; restore a backup into empty folders, "+
-			`as "More or fewer servers" in cluster/jetstream/README.md describes`, cfg.Dir)
-	}
-	return nil
-}
+// aloneMark is the file that a single server leaves in the directory of a
+// cluster. Such a start is allowed, so that the last disk can be rescued.
+const aloneMark = "jetstream/$SYS/push.single"
 
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return !errors.Is(err, os.ErrNotExist)
+// hasRunAlone reports whether dir has streams that a single server has used. A
+// cluster deletes streams that it does not know (checkForOrphans in
+// server/jetstream_cluster.go), and takes changed ones for good copies.
+func hasRunAlone(dir string) bool {
+	exists := func(path string) bool {
+		_, err := os.Stat(filepath.Join(dir, path))
+		return !errors.Is(err, os.ErrNotExist)
+	}
+	// NATS itself reports a directory that is unreadable.
+	streams, _ := os.ReadDir(filepath.Join(dir, "jetstream/$G/streams"))
+	wasInCluster := exists("jetstream/$SYS/_js_") // see setupMetaGroup in that file
+	return len(streams) > 0 && (!wasInCluster || exists(aloneMark))
 }
 
 // options validates cfg and returns the options for NATS.
@@ -316,6 +301,11 @@ func (cfg Config) copies() int64 {
 
 // run starts the server and connects to it.
 func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
+	if cfg.Cluster != "" && hasRunAlone(cfg.Dir) {
+		return nil, fmt.Errorf("embedded: Config.Dir %q was used by a single server, "+
+			"and a cluster would lose registrations; restore a backup into empty folders, "+
+			`as "More or fewer servers" in cluster/jetstream/README.md describes`, cfg.Dir)
+	}
 	s, err := server.NewServer(o)
 	if err != nil {
 		return nil, fmt.Errorf("embedded: %w", err)

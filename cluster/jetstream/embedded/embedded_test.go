@@ -127,7 +127,7 @@ func TestClusterRefusesDirectoryOfSingleServer(t *testing.T) {
 			s.Close()
 			if !isRefused {
 				require.NoError(t, err)
-				assert.NoFileExists(t, filepath.Join(single.Dir, "jetstream/$SYS/push.single"))
+				assert.NoFileExists(t, filepath.Join(single.Dir, aloneMark))
 				return
 			}
 			require.ErrorContains(t, err, "More or fewer servers")
@@ -137,6 +137,19 @@ func TestClusterRefusesDirectoryOfSingleServer(t *testing.T) {
 			ask(s, "INFO", "")
 		})
 	}
+}
+
+func TestFailedStartLeavesNoMark(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	mark := filepath.Join(dir, aloneMark)
+	require.NoError(t, os.MkdirAll(filepath.Dir(mark), 0o700))
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer taken.Close()
+	_, err = Start(Config{Dir: dir, Listen: taken.Addr().String(), Secret: "s"})
+	require.Error(t, err)
+	assert.NoFileExists(t, mark)
 }
 
 // TestClusterNeedsSecret checks that a server of a cluster admits only clients
