@@ -25,6 +25,12 @@ import (
 // registrations from the bucket. No other owner does, because the bucket can
 // lag behind a removal.
 //
+// The owner then replays the rest of the log, although the bucket can already
+// have its changes. That rarely matters. A repeated enable can evict the oldest
+// phone of an account at Policy.MaxRegistrations, or make a device with a new
+// token count as two. If its session began in the gap, the registration forgets
+// its client until the app enables push again.
+//
 // README.md lists the gaps that an owner does not notice.
 
 // repairSnapshot returns a copy of a snapshot, with the registrations of the
