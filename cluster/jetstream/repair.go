@@ -39,13 +39,25 @@ func (l *localPartition) repairSnapshot(ctx context.Context, snapshot []byte) ([
 	n := l.node
 	n.log.limited(slog.LevelError, gapText, l.number, partition.ErrDamaged)
 	// This node must know all accounts of the bucket, or it would remove some.
+	// That takes ten leases if half of the nodes have just died.
 	for n.isBehind() {
 		if !sleep(ctx, 50*time.Millisecond) {
 			return nil, ctx.Err()
 		}
 	}
 	// A large partition can take longer than ctx allows.
-	accounts, err := n.accountsAt(n.ctx, l.queue.revisionsExcept(nil))
+	revisions := l.queue.revisionsExcept(nil)
+	accounts, err := n.accountsAt(n.ctx, revisions)
+	// The former owner may have written entries again meanwhile. Only the slow
+	// way through the whole bucket finds these.
+	if err == nil && len(accounts) < len(revisions) {
+		err = n.eachAccount(n.ctx, func(entry bucketEntry) error {
+			if n.partitionOf(entry.Account) == l {
+				accounts = append(accounts, entry.Account)
+			}
+			return nil
+		})
+	}
 	if err != nil {
 		return nil, err
 	}

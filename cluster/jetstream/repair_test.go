@@ -87,6 +87,24 @@ func TestRepairEndsSessions(t *testing.T) {
 	assert.Contains(t, s.log.String(), gapText)
 }
 
+// The former owner writes an entry again while its successor repairs, as it
+// does with all entries under Config.Alone. The bucket then no longer has the
+// revision that the successor knows.
+func TestRepairFindsRewrittenEntry(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	s := newSite(t)
+	s.changePhones()
+	s.shortenLog()
+	s.node.updateLocal(bucketEntry{
+		Account: userAccount(1), Registrations: []push.Registration{{Key: phone}}, Revision: 1000,
+	})
+	s.purge(snapshotsStream)
+	l := s.node.partitions[0]
+	l.run(func() { l.owner.LogReplaced(time.Now()) }) // begins another takeover
+	s.requirePhones()
+}
+
 // An owner ends before it has written a removal to the bucket. Without a gap,
 // the next owner must not take the phone from there.
 func TestNoRepairWithoutGap(t *testing.T) {

@@ -225,13 +225,12 @@ func Repair(policy *push.Policy, version int, snapshot []byte, accounts []string
 		if err != nil {
 			return nil, err
 		}
-		if !found {
-			continue
+		if found {
+			a := s.account(name, true)
+			a.Load(list, s.now, new(push.Effects))
+			a.registered = len(a.Registrations()) > 0
+			s.settle(a)
 		}
-		a := s.account(name, true)
-		a.Load(list, s.now, new(push.Effects))
-		a.registered = len(a.Registrations()) > 0
-		s.settle(a)
 	}
 	return sealSnapshot(version, s.snapshot(), 0, 0), nil
 }
