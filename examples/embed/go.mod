@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270103111039-77f190e09962
+	github.com/xmpp-push/push v0.0.0-20270103171259-c164239b8a1d
 )
 
 require (
