@@ -120,6 +120,21 @@ func TestReply(t *testing.T) {
 	}
 }
 
+// A publish is from the second domain, and its reply is addressed to the first.
+func TestReplyToOtherDomain(t *testing.T) {
+	m, _ := newModule(t)
+	second := &push.Router{Host: "verona.example"}
+	second.Send = func(_ context.Context, to string, iq []byte) error {
+		arrives(t, m, to, to, parse(t, string(iq)).Attribute(stravaganza.ID), "result", "")
+		return nil
+	}
+	m.routers[second.Host] = second
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	n := &push.Notification{Key: push.Key{Service: "push.example.net", Node: "n"}}
+	require.NoError(t, second.Publish(ctx, n))
+}
+
 func TestPublishRoutingErrors(t *testing.T) {
 	m, r := newModule(t)
 	n := &push.Notification{Key: push.Key{Service: "push.example.net"}}
