@@ -306,9 +306,9 @@ func (m *settingsMonitor) faults() []string {
 }
 
 // monitoredInfo is like info, and reports a missing stream as a fault until the
-// next call of checkSettings. It does so at the second such answer in a row,
-// because a server that has yet to create its copy can answer so too
-// (jsStreamInfoRequest in server/jetstream_api.go).
+// next call of checkSettings. A stream counts as missing when NATS has not
+// found it twice in a row. A single such answer can come from a server that has
+// yet to create its copy (jsStreamInfoRequest in server/jetstream_api.go).
 func (n *Node) monitoredInfo(ctx context.Context, within time.Duration,
 	name string) (*jetstream.StreamInfo, error) {
 	info, err := n.info(ctx, within, name)

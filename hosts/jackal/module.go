@@ -52,7 +52,7 @@
 //   - cmd/jackal-push allows 30 seconds for a stop. If Docker kills it after
 //     ten, alerts can be lost or repeated.
 //   - Publishes to other servers come from the first domain, because jackal
-//     federates no other one. A push service can refuse them.
+//     federates only that domain. A push service can refuse them.
 //
 // [README]: https://github.com/xmpp-push/push/blob/main/hosts/jackal/README.md
 // [the guide]: https://github.com/xmpp-push/push/blob/main/docs/hosts.md

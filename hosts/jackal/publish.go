@@ -24,7 +24,8 @@ import (
 //
 // jackal opens each stream to another server in the name of its first domain
 // (Session.OpenStream in pkg/session/session.go), and that server ends the
-// stream for any other sender. So only a component can get another one.
+// stream for any other sender. So only the publishes to a component can come
+// from the other domains.
 func (m *Module) publish(ctx context.Context, n *push.Notification) error {
 	r := m.routers[addr.Domain(n.Account)]
 	if r == nil || !m.Components.IsComponentHost(addr.Domain(addr.Bare(n.Service))) {
@@ -80,7 +81,8 @@ func (m *Module) handleReply(iq *stravaganza.IQ, domain string) bool {
 	if !isReply || iq.FromJID().Domain() != domain {
 		return false
 	}
-	// jackal addresses a reply without a recipient to its first domain.
+	// Each Router is tried, because jackal fills in its first domain if a reply
+	// has no recipient.
 	for _, r := range m.routers {
 		if handled, _ := r.ReadReply(newTokens(iq)); handled {
 			return true

@@ -88,7 +88,8 @@ type Engine interface {
 // With an Engine for each domain, register the Metrics of each with a label:
 //
 //	labels := prometheus.Labels{"domain": domain}
-//	prometheus.WrapRegistererWith(labels, prometheus.DefaultRegisterer).MustRegister(m)
+//	r := prometheus.WrapRegistererWith(labels, prometheus.DefaultRegisterer)
+//	r.MustRegister(m)
 //
 // If the domains share a Store, call WatchRegistrations for only one of them.
 // The alerts add up the domains, so they can miss refusals of a small domain.

@@ -37,8 +37,7 @@ type Config struct {
 	// Dir instead.
 	//
 	// If Cluster is set, Start refuses a directory with streams that a single
-	// server has used:
-	// https://github.com/xmpp-push/push/blob/main/cluster/jetstream/README.md#more-or-fewer-servers
+	// server has used. The error says what to do.
 	Dir string
 	// Node is the server's name, which must be unique in the cluster. It is
 	// required if Cluster is set. Otherwise the default is "push".
@@ -140,7 +139,9 @@ func start(cfg Config) (*Server, error) {
 		_ = lock.Close()
 		return nil, err
 	}
-	// A full disk must not prevent the start, so these errors are ignored.
+	// Errors are ignored, because a full disk must not prevent the start. The
+	// write also fails in a directory that was never in a cluster, which needs
+	// no mark.
 	if cfg.Cluster == "" {
 		_ = os.WriteFile(filepath.Join(cfg.Dir, aloneMark), nil, 0o600)
 	} else {
@@ -183,7 +184,8 @@ const aloneMark = "jetstream/$SYS/push.single"
 
 // hasRunAlone reports whether dir has streams that a single server has used. A
 // cluster deletes streams that it does not know (checkForOrphans in
-// server/jetstream_cluster.go), and takes changed ones for good copies.
+// server/jetstream_cluster.go). If it knows a stream, it does not notice that
+// this copy has changed.
 func hasRunAlone(dir string) bool {
 	exists := func(path string) bool {
 		_, err := os.Stat(filepath.Join(dir, path))

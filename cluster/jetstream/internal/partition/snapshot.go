@@ -209,7 +209,8 @@ func (s *State) restore(data []byte) (batchSeq, recordSeq uint64, err error) {
 // ones have the registrations that read finds. A nil snapshot counts as empty.
 //
 // The log may be a new one with other sequence numbers, so the copy continues
-// at the beginning of the log. State.Batch skips the batches that it includes.
+// at the beginning of the log. State.Batch skips the batches that the snapshot
+// already includes.
 func Repair(policy *push.Policy, version int, snapshot []byte, accounts []string,
 	read func(account string) (_ []push.Registration, found bool, _ error)) ([]byte, error) {
 	s := New(policy, nil)
