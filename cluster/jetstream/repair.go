@@ -23,13 +23,16 @@ import (
 // before any later change of registrations; see partition.Owner.show and
 // purgeReplaced. A new owner that misses the anchor or the manifest takes the
 // registrations from the bucket. No other owner does, because the bucket can
-// lag behind a removal.
+// lag behind a removal. If an owner has died before it wrote a removal there,
+// and the log no longer has that removal, a repair brings the phone back.
 //
 // The owner then replays the rest of the log, although the bucket can already
 // have its changes. That rarely matters. A repeated enable can evict the oldest
 // phone of an account at Policy.MaxRegistrations, or make a device with a new
 // token count as two. If its session began in the gap, the registration forgets
-// its client until the app enables push again.
+// its client until the app enables push again. A new phone can ring for a
+// message from before it enabled push. Each takeover repairs again, until an
+// owner has saved a snapshot.
 //
 // README.md lists the gaps that an owner does not notice.
 
