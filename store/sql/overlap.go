@@ -1,0 +1,86 @@
+package sqlstore
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// This file warns if two processes with the same Options.Owner run at the same
+// time, as in a rolling update. An Engine reads its pending notifications only
+// at its start. So both processes send those that were stored before, and
+// neither sends those that the old process stores when it stops.
+//
+// On PostgreSQL, Keep sends a notice. A Store that has read the pending
+// notifications warns if its Listener hears such a notice of another Store.
+//
+// Limit: The warning is missing if the other process stores nothing, has a
+// version without the notice, or sends it before the Listener has connected. A
+// call of Keep within keepNoticePause after a notice sends none. Two domains
+// with a Store each and one Owner cause a needless warning.
+
+const (
+	// keepNoticeTimeout limits how long a notice occupies a connection.
+	keepNoticeTimeout = time.Second
+	// keepNoticePause is the time between the end of a notice and the next one.
+	keepNoticePause = time.Second
+)
+
+// overlapWatch contains what a Store needs to send and to recognise the notices
+// of Keep.
+type overlapWatch struct {
+	// mark is the text that follows the sender's ID in a notice. It is empty
+	// with SQLite.
+	mark string
+	// isPaused is set during a notice, and for keepNoticePause after it.
+	isPaused atomic.Bool
+	// hasRead is set when Kept has been called.
+	hasRead atomic.Bool
+	warning sync.Once
+}
+
+// overlapMark returns the mark for the OID of a table and an Options.Owner. The
+// mark names the table because all schemas share the Channel. It has no space,
+// so earlier versions ignore the notice.
+func overlapMark(table, owner string) string { return fmt.Sprintf("/%s/%x", table, owner) }
+
+// announceKeep tells other processes that s stores pending notifications. It
+// does not wait for the notice, and ignores its error. The notice is no part of
+// Keep's transaction, because PostgreSQL can refuse or delay notices while it
+// still stores rows (PreCommit_Notify in src/backend/commands/async.c).
+func (s *Store) announceKeep() {
+	w := &s.overlap
+	if w.mark == "" || !w.isPaused.CompareAndSwap(false, true) {
+		return
+	}
+	go func() {
+		defer time.AfterFunc(keepNoticePause, func() { w.isPaused.Store(false) })
+		ctx, cancel := context.WithTimeout(context.Background(), keepNoticeTimeout)
+		defer cancel()
+		_ = s.hostCode.Guard(func() error {
+			_, err := s.db.ExecContext(ctx, sendNotice, s.Channel(), s.senderID+w.mark)
+			return err
+		})
+	}()
+}
+
+// warnOfOverlap logs a warning if payload is the notice of another Store that
+// changes the pending notifications which s has read. It logs at most once.
+func (s *Store) warnOfOverlap(payload string) {
+	w := &s.overlap
+	if w.mark == "" || !w.hasRead.Load() {
+		return
+	}
+	sender, isSameOwner := strings.CutSuffix(payload, w.mark)
+	if !isSameOwner || sender == s.senderID {
+		return
+	}
+	w.warning.Do(func() {
+		warn("another running process has the same Options.Owner; if it serves the same domain, " +
+			"waiting alerts ring twice or stay unsent; stop a server before its successor " +
+			"starts, and give servers that run side by side an Owner each")
+	})
+}
