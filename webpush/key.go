@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net/url"
 	"strings"
 	"sync"
@@ -142,9 +143,9 @@ func (k *Key) String() string { return k.public }
 func (k *Key) GoString() string { return k.public }
 
 // KeyFile returns the key in a file. If the file does not exist, KeyFile
-// creates it with a new key. Only the owner can read the file. Processes that
-// call KeyFile at the same time get the same key, if the file system has hard
-// links. KeyFile refuses a file of more than 1 MB.
+// creates it with a new key, and logs that to slog.Default. Only the owner can
+// read the file. Processes that call KeyFile at the same time get the same key,
+// if the file system has hard links. KeyFile refuses a file of more than 1 MB.
 //
 // On Windows, the file inherits the permissions of its folder, so choose a
 // folder that others cannot read.
@@ -164,6 +165,8 @@ func KeyFile(name string) (*Key, error) {
 	if err := filelock.WriteOnce(name, text); err != nil {
 		return nil, err
 	}
+	slog.Info("webpush: a new key was created; if the server had a key before, "+
+		"put that key back, or its browsers stay silent", "file", name)
 	return readKey(name)
 }
 

@@ -646,6 +646,21 @@ func TestAcceptedPartsAreNotRepeated(t *testing.T) {
 
 // TestKeyFile creates the key from several processes at once. There must be
 // only one key, and other users must not be able to read it.
+// TestKeyFileLogsNewKey checks that an operator learns of a key that he has
+// left behind in a move.
+func TestKeyFileLogsNewKey(t *testing.T) {
+	var logged strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logged)
+	name := filepath.Join(t.TempDir(), "webpush.key")
+	for range 2 {
+		_, err := webpush.KeyFile(name)
+		require.NoError(t, err)
+	}
+	assert.Equal(t, 1, strings.Count(logged.String(), "a new key was created"))
+	assert.Contains(t, logged.String(), "webpush.key")
+}
+
 func TestKeyFile(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "webpush.key")
 	keys := make([]string, 8)
