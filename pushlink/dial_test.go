@@ -113,6 +113,20 @@ func TestFailures(t *testing.T) {
 	}
 }
 
+// TestNoAuthorities runs a Link as in an image without CA certificates. Its
+// errors must not only blame the two certificates, which are valid.
+func TestNoAuthorities(t *testing.T) {
+	inWorld(t, func(w *world) {
+		l := w.home(func(cfg *Config) { cfg.Roots = x509.NewCertPool() })
+		w.remote(service)
+		err := publish(l, service)
+		wantCause(w, err, push.ErrNotReached, mayLackRoots)
+		assert.Contains(w, new(push.Notification).ReplyOf(err).Detail, mayLackRoots,
+			"the Engine keeps only the beginning of a long error")
+		wantFailure(w, l.refusedOurs(io.EOF), mayLackRoots)
+	})
+}
+
 func TestBrokenResolver(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l := w.home(func(cfg *Config) {

@@ -18,6 +18,10 @@ import (
 
 var errNoCertificate = errors.New("no certificate was presented")
 
+// mayLackRoots names a cause of an unknown issuer. In a container's image
+// without CA certificates, package x509 refuses every certificate.
+const mayLackRoots = "this machine may lack CA certificates"
+
 // certificate returns this server's certificate.
 func (l *Link) certificate() (*tls.Certificate, error) {
 	get := func(context.Context) (*tls.Certificate, error) { return l.cfg.Certificate() }
@@ -83,7 +87,7 @@ func refusedTheirs(cause error) error {
 		advice = "it is for another name; tell its operator"
 	case x509.UnknownAuthorityError:
 		advice = "its issuer is unknown, or its chain lacks an intermediate; " +
-			"tell its operator, or trust its issuer"
+			"tell its operator, or trust its issuer; " + mayLackRoots
 	case x509.CertificateInvalidError:
 		if e.Reason == x509.Expired {
 			advice = "it has expired, or a clock is wrong; tell its operator"
@@ -114,6 +118,10 @@ func (l *Link) checkCertificate() (*x509.Certificate, error) {
 	chain, err := x509.ParseCertificates(slices.Concat(c.Certificate...))
 	if err == nil && isASCII(l.cfg.Domain) { // certificates contain only ASCII names
 		err = l.verify(chain, l.cfg.Domain)
+	}
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		return nil, fmt.Errorf("this server's certificate is not valid; replace it: %w; or %s",
+			err, mayLackRoots)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("this server's certificate is not valid; replace it: %w", err)

@@ -199,7 +199,7 @@ func (c *certificate) check(pair *tls.Certificate) error {
 	_, err := leaf.Verify(options)
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
 		return fmt.Errorf("%w; other servers need a public authority "+
-			"and the whole chain (fullchain.pem)", err)
+			"and the whole chain (fullchain.pem); this machine may lack CA certificates", err)
 	}
 	if err != nil {
 		return err

@@ -166,6 +166,17 @@ func TestCertificateWarnings(t *testing.T) {
 	}
 }
 
+// In an image without CA certificates, even a valid certificate is refused.
+func TestCertificateWithoutAuthorities(t *testing.T) {
+	c := issue(t, issue(t, nil, "Public CA"), "example.com")
+	log := new(output)
+	s := &Server{domain: "example.com", log: slog.New(slog.NewTextHandler(log, nil))}
+	s.cfg.S2S = ":5269"
+	s.cfg.Link.Roots = x509.NewCertPool()
+	require.NoError(t, s.UseTLS(written(t, c.cert+c.key)))
+	assert.Contains(t, log.String(), "this machine may lack CA certificates")
+}
+
 // TestCertificateRenewal replaces first the certificate and then its key, while
 // clients connect.
 func TestCertificateRenewal(t *testing.T) {
