@@ -87,7 +87,7 @@ func entryFault(entry string) string {
 	notDomains := []string{"*", "all", "any", "none", "off", "no", "false", "on", "yes", "true"}
 	if slices.Contains(notDomains, strings.ToLower(entry)) {
 		return "is not a domain; list the domains of push services, or leave the setting " +
-			"empty to allow all"
+			"empty to allow all; push.invalid allows none"
 	}
 	host := strings.TrimPrefix(entry, "https://")
 	if strings.ContainsAny(host, "@/") {

@@ -9,9 +9,10 @@ import (
 	"github.com/xmpp-push/push/store/sql"
 )
 
-// Listener notices when another process, such as the command pushstore, has
-// changed the database. It updates only the cache of the Store. An Engine has
-// its own copy of the registrations, so set Changed too.
+// Listener notices when another process calls Store.Announce, as the command
+// pushstore does. It does not notice the changes of other servers. It updates
+// only the cache of the Store. An Engine has its own copy of the registrations,
+// so set Changed too.
 type Listener struct {
 	// Store is the Store whose cache the Listener keeps up to date. It is
 	// required.
