@@ -2,9 +2,12 @@ package pushhttp
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +17,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests who may use the pages, and what their buttons do.
@@ -181,6 +185,65 @@ func TestReviveButton(t *testing.T) {
 
 		assert.Equal(t, 400,
 			s.post("revive", url.Values{"service": {appServer}, "since": {"soon"}}).Code)
+	})
+}
+
+// failsAfterRevive is a Store that fails for good once it has revived its
+// accounts.
+type failsAfterRevive struct {
+	push.Store
+	accounts []string
+	isDown   atomic.Bool
+}
+
+var errDatabaseGone = errors.New("the database is gone")
+
+func (s *failsAfterRevive) Revive(context.Context, push.Revival) ([]string, error) {
+	s.isDown.Store(true)
+	return s.accounts, nil
+}
+
+func (s *failsAfterRevive) List(ctx context.Context, account string) ([]push.Registration, error) {
+	if s.isDown.Load() {
+		return nil, errDatabaseGone
+	}
+	return s.Store.List(ctx, account)
+}
+
+// TestReviveFailsForManyAccounts lets the Store of 100 Engines fail for 60,000
+// accounts that are online. The error and the pages keep an ordinary size.
+func TestReviveFailsForManyAccounts(t *testing.T) {
+	testenv.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		store := &failsAfterRevive{Store: push.NewMemoryStore()}
+		s := startOn(t, store, failWith(nil))
+		defer s.stop()
+		var failure error
+		s.pages.cfg.Audit = func(a Action) { failure = a.Err }
+		engines := []*push.Engine{s.Engine}
+		for i := range 99 {
+			host := fmt.Sprintf("d%d.example", i)
+			e, err := push.New(push.Config{Host: host, Store: store, Publisher: failWith(nil)})
+			require.NoError(t, err)
+			defer e.Close(t.Context())
+			engines = append(engines, e)
+		}
+		for i := range 60_000 {
+			e := engines[i%len(engines)]
+			id := push.SessionID{Account: fmt.Sprintf("u%d@%s", i, e.Host()), ID: "laptop"}
+			store.accounts = append(store.accounts, id.Account)
+			_, err := e.Handle(t.Context(), push.SessionOpen{Session: id, JID: id.Account + "/l"})
+			require.NoError(t, err)
+			_, err = e.Handle(t.Context(), push.PushEnable{Session: id, Key: phone})
+			require.NoError(t, err)
+		}
+
+		w := s.post("revive", url.Values{"service": {appServer}, "since": {"24h"}})
+		assert.Equal(t, 503, w.Code)
+		require.ErrorIs(t, failure, errDatabaseGone)
+		assert.Less(t, len(failure.Error()), 200)
+		assert.Less(t, w.Body.Len(), 20_000)
+		assert.Less(t, s.get("").Body.Len(), 100_000)
 	})
 }
 

@@ -2,8 +2,10 @@ package api
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -123,6 +125,11 @@ func removeHosts(t *testing.T, store *MemoryStore) {
 	}
 }
 
+// storeWrapper hides the abilities of a Store behind the method Unwrap.
+type storeWrapper struct{ Store }
+
+func (w *storeWrapper) Unwrap() Store { return w.Store }
+
 // Juliet's laptop is online, so her Engine keeps her disabled phone in memory.
 // That Engine serves several domains, and its Host is not hers.
 func TestReviveAtEngineOfOtherDomain(t *testing.T) {
@@ -131,20 +138,21 @@ func TestReviveAtEngineOfOtherDomain(t *testing.T) {
 		Reviver
 	}
 	for name, wrap := range map[string]func(*MemoryStore) Store{
-		"Keeper":    func(s *MemoryStore) Store { return s },
-		"no Keeper": func(s *MemoryStore) Store { return noKeeper{s, s} },
+		"Keeper":                    func(s *MemoryStore) Store { return s },
+		"no Keeper":                 func(s *MemoryStore) Store { return noKeeper{s, s} },
+		"a wrapper for each Engine": func(s *MemoryStore) Store { return &storeWrapper{s} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				store := wrap(NewMemoryStore())
+				store := NewMemoryStore()
 				var svc double.Publisher
 				svc.Reply = func(context.Context, *Notification) error {
 					return &ReplyError{Type: "cancel", Condition: "item-not-found"}
 				}
-				own, err := New(Config{Host: "own.test", Store: store, Publisher: &svc})
+				own, err := New(Config{Host: "own.test", Store: wrap(store), Publisher: &svc})
 				require.NoError(t, err)
 				defer own.Close(t.Context())
-				other, err := New(Config{Host: "other.test", Store: store, Publisher: accept})
+				other, err := New(Config{Host: "other.test", Store: wrap(store), Publisher: accept})
 				require.NoError(t, err)
 				defer other.Close(t.Context())
 				laptop := SessionID{Account: juliet, ID: "laptop"}
@@ -163,4 +171,137 @@ func TestReviveAtEngineOfOtherDomain(t *testing.T) {
 			})
 		})
 	}
+}
+
+// revivesNames is a Store whose Revive returns the given accounts, and changes
+// nothing.
+type revivesNames struct {
+	double.FullStore
+	accounts []string
+}
+
+func (s *revivesNames) Revive(context.Context, Revival) ([]string, error) { return s.accounts, nil }
+
+// engineWithLaptops returns an Engine for a Host. It has the phones of the
+// accounts in memory, because their laptops are online.
+func engineWithLaptops(t *testing.T, host string, store Store, accounts ...string) *Engine {
+	e, err := New(Config{Host: host, Store: store, Publisher: accept})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = e.Close(context.Background()) })
+	for _, account := range accounts {
+		laptop := SessionID{Account: account, ID: "laptop"}
+		handle(t, e, SessionOpen{Session: laptop, JID: account + "/laptop"})
+		handle(t, e, PushEnable{Session: SessionID{Account: account}, Key: phone})
+	}
+	pass(time.Minute)
+	return e
+}
+
+// The database fails just after it has revived the accounts. An error that
+// grows with each account can overflow the stack in errors.Is.
+func TestReviveReturnsFirstError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const ann, bob, cy = "ann@a.test", "bob@b.test", "cy@b.test"
+		var isDown atomic.Bool
+		failures := make(chan error, 100)
+		store := &revivesNames{accounts: []string{bob, ann, cy}}
+		store.FullStore = double.NewStore(func(_ context.Context, method, account string) error {
+			if method != "List" || !isDown.Load() {
+				return nil
+			}
+			err := errors.New("cannot read " + account)
+			failures <- err
+			return err
+		}).Full()
+		e := engineWithLaptops(t, "a.test", store, ann)
+		engineWithLaptops(t, "b.test", store, bob, cy)
+
+		isDown.Store(true)
+		n, err := e.Revive(t.Context(), Revival{Service: phone.Service})
+		isDown.Store(false)
+		assert.Equal(t, 3, n)
+		require.Len(t, failures, 3, "Revive goes on after an error")
+		assert.ErrorIs(t, err, ErrStore)
+		assert.ErrorIs(t, err, <-failures)
+		assert.NotErrorIs(t, err, <-failures)
+		assert.NotErrorIs(t, err, <-failures)
+	})
+}
+
+// Another Engine closes while Revive waits for its first account. So Refresh
+// fails for that account, and returns ErrClosed for the next one.
+func TestReviveWhileOtherEngineCloses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &revivesNames{accounts: []string{"ann@b.test", "bob@b.test"}}
+		var other atomic.Pointer[Engine]
+		store.FullStore = double.NewStore(func(ctx context.Context, method, _ string) error {
+			if method != "List" || other.Load() == nil {
+				return nil
+			}
+			go other.Load().Close(t.Context())
+			pass(time.Second)
+			return context.Canceled
+		}).Full()
+		e := engineWithLaptops(t, "a.test", store)
+		other.Store(engineWithLaptops(t, "b.test", store, store.accounts...))
+
+		_, err := e.Revive(t.Context(), Revival{Service: phone.Service})
+		assert.NoError(t, err)
+		pass(time.Minute)
+	})
+}
+
+// New promises that an Engine calls no Publisher while its host is still
+// setting it up.
+func TestReviveStartsNoOtherEngine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &revivesNames{double.NewStore(nil).Full(), []string{juliet}}
+		keepPending(t, store, accountsByHost{"example.com": {juliet}})
+		e := engineWithLaptops(t, "other.test", store)
+		pass(time.Hour)
+		var svc double.Publisher
+		unused, err := New(Config{Host: "example.com", Store: store, Publisher: &svc})
+		require.NoError(t, err)
+		defer unused.Close(t.Context())
+
+		_, err = e.Revive(t.Context(), Revival{Service: phone.Service})
+		require.NoError(t, err)
+		pass(900 * time.Millisecond)
+		assert.Empty(t, svc.Published())
+		pass(time.Minute)
+		assert.Len(t, svc.Published(), 1)
+	})
+}
+
+// An Engine without a Keeper cannot send stored notifications. So it must not
+// keep the Engine of the account's domain from sending them.
+func TestEngineWithoutKeeperOwnsNoSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := NewMemoryStore()
+		keepPending(t, store, accountsByHost{"old.test": {juliet}})
+		engineWithLaptops(t, "old.test", struct{ Store }{store})
+		assert.Equal(t, 1, engineWithLaptops(t, "example.com", store).Resumed().Resumed)
+	})
+}
+
+// A host that names its accounts without a domain has only one domain.
+func TestNoWarningOfRouterWithoutDomains(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log double.Log
+		var sent atomic.Int32
+		router := &Router{Host: "example.com"}
+		router.Send = func(_ context.Context, to string, iq []byte) error {
+			sent.Add(1)
+			st, err := ParseStanza("", iq)
+			router.Reply(to, st.MessageID, nil)
+			return err
+		}
+		logger := slog.New(slog.NewTextHandler(&log, nil))
+		e, err := New(Config{Host: "example.com", Publisher: router, Logger: logger})
+		require.NoError(t, err)
+		raise(t, e, message("m1"), "ann", "bob")
+		require.NoError(t, e.Close(t.Context()))
+		assert.EqualValues(t, 2, sent.Load())
+		assert.NotContains(t, log.String(), "several domains")
+	})
 }
