@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 
+	"mellium.im/xmpp/jid"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -36,10 +38,14 @@ func (rs *routers) Publish(ctx context.Context, n *push.Notification) error {
 }
 
 // reply is for each IQ result, IQ error and message of type error that is
-// addressed to one of the server's domains. The argument to is that domain, in
-// prepared form.
+// addressed to one of the server's domains. The argument to is that domain.
 func (rs *routers) reply(to string, stanza []byte) {
-	r, ok := rs.byDomain.Load(to) // a stranger's stanza must not create a Router
+	// The library writes domains in lower case and in Unicode, never with xn--.
+	prepared, err := jid.Parse(to)
+	if err != nil {
+		return
+	}
+	r, ok := rs.byDomain.Load(prepared.Domainpart()) // a stranger's stanza must not create a Router
 	if !ok {
 		return
 	}
