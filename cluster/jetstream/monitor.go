@@ -305,22 +305,44 @@ func (m *settingsMonitor) faults() []string {
 	return nil
 }
 
-// monitoredInfo is like info, and reports a missing stream as a fault until the
-// next call of checkSettings. A stream counts as missing when NATS has not
-// found it twice in a row. A single such answer can come from a server that has
-// yet to create its copy (jsStreamInfoRequest in server/jetstream_api.go).
+// recordAnswer records the result of a request for a stream, and reports
+// whether the stream counts as missing. It does when NATS has not found it
+// twice in a row. A single such answer can come from a server that has yet to
+// create its copy (jsStreamInfoRequest in server/jetstream_api.go).
+func (m *settingsMonitor) recordAnswer(stream string, err error) (isMissing bool) {
+	if !errors.Is(err, jetstream.ErrStreamNotFound) {
+		m.missing.Delete(stream)
+		return false
+	}
+	_, isMissing = m.missing.Swap(stream, true)
+	return isMissing
+}
+
+// monitoredInfo is like info. If NATS does not find the stream, monitoredInfo
+// also asks for the other streams, because the remedy depends on them. It
+// reports each missing stream as a fault until the next call of checkSettings.
 func (n *Node) monitoredInfo(ctx context.Context, within time.Duration,
 	name string) (*jetstream.StreamInfo, error) {
 	info, err := n.info(ctx, within, name)
 	if !errors.Is(err, jetstream.ErrStreamNotFound) {
-		n.settings.missing.Delete(name)
+		n.settings.recordAnswer(name, err)
 		return info, err
 	}
-	if _, again := n.settings.missing.Swap(name, true); again {
-		text := "the stream " + name + " is missing; " +
-			"see PushClusterEdited in cluster/jetstream/README.md"
-		n.log.warn(text, noPartition, err)
-		n.settings.last.Store(&settingFaults{unsafe: n.settings.unsafe(), faults: []string{text}})
+	var faults []string
+	for _, stream := range []string{n.names.stream, "KV_" + n.names.snaps, "KV_" + n.names.regs} {
+		answer := err
+		if stream != name {
+			_, answer = n.info(ctx, within, stream)
+		}
+		if n.settings.recordAnswer(stream, answer) {
+			text := "the stream " + stream + " is missing; " +
+				"see PushClusterEdited in cluster/jetstream/README.md"
+			n.log.warn(text, noPartition, answer)
+			faults = append(faults, text)
+		}
+	}
+	if faults != nil {
+		n.settings.last.Store(&settingFaults{unsafe: n.settings.unsafe(), faults: faults})
 	}
 	return nil, err
 }

@@ -183,18 +183,28 @@ func TestRestartFillsDeletedBucket(t *testing.T) {
 	s.requirePhones()
 }
 
-// A running node shows a deleted stream until a Join has created it again.
+// A running node shows each deleted stream, and no other, until a Join has
+// created it again.
 func TestDeletedStreamIsReported(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	for _, name := range []string{logStream, snapshotsStream, registrationsStream} {
-		t.Run(name, func(t *testing.T) {
+	for _, names := range [][]string{
+		{logStream}, {snapshotsStream}, {registrationsStream},
+		{logStream, snapshotsStream}, {registrationsStream, snapshotsStream},
+		{logStream, snapshotsStream, registrationsStream},
+	} {
+		t.Run(strings.Join(names, " "), func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t)
 			faults := func() string { return strings.Join(s.node.Status().Edited, "\n") }
-			s.delete(name)
-			isShown := func() bool { return strings.Contains(faults(), name+" is missing") }
-			require.Eventually(t, isShown, time.Minute, 10*time.Millisecond)
+			s.delete(names...)
+			require.EventuallyWithT(t, func(c *assert.CollectT) {
+				shown := faults()
+				for _, name := range names {
+					assert.Contains(c, shown, name+" is missing")
+				}
+				assert.Equal(c, len(names), strings.Count(shown, "is missing"))
+			}, time.Minute, 10*time.Millisecond)
 			join(t, s.server.Conn(), "b", acceptAll, s.configure)
 			isGone := func() bool { return faults() == "" }
 			require.Eventually(t, isGone, time.Minute, 10*time.Millisecond)
