@@ -63,8 +63,12 @@ func (l *Local) Update(account string, list []push.Registration, revision uint64
 
 // Register records whether an account has registrations, and the rooms in which
 // its clients use a nickname. It returns false and ignores the change if a
-// change with a higher revision is already known. Local keeps no revision for
-// an account without registrations, so a late change can add them again.
+// change with a higher revision is already known.
+//
+// Limit: Local keeps no revision for an account without registrations, so a
+// late change can add them again. A former owner's announcement can stall, and
+// arrive after a sign-out. With jetstream.Config.Alone, this node then notifies
+// the removed phone in a later outage.
 func (l *Local) Register(account string, registered bool, revision uint64,
 	rooms ...wishes.Room) bool {
 	hash := Hash(account)
