@@ -13,31 +13,36 @@ import (
 
 // This file keeps the registrations of a partition whose history has a gap.
 //
-// A new owner computes the registrations from the snapshot and the log, and
-// removes all others from their bucket. But an operator can delete or purge a
-// stream. And a backup can have a snapshot from before an owner has shortened
-// the log, and the log from afterwards. Only the bucket then has the
-// registrations of the missing part.
+// NATS has the registrations twice: in the snapshot with the log after it, and
+// in the bucket KV_push_registrations. A new owner trusts the snapshot and the
+// log, and removes all other registrations from the bucket. That would erase
+// phones in two cases:
 //
-// So a manifest names a record of the log, its anchor. The anchor is deleted
-// before any later change of registrations; see partition.Owner.show and
-// purgeReplaced. A new owner that misses the anchor or the manifest takes the
-// registrations from the bucket. No other owner does, because the bucket can
-// lag behind a removal. If an owner has died before it wrote a removal there,
-// and the log no longer has that removal, a repair brings the phone back.
+//   - An operator has purged or deleted a stream.
+//   - A restored backup has an old snapshot, and a log that was shortened for a
+//     newer one.
 //
-// The owner then replays the rest of the log, although the bucket can already
-// have its changes. That rarely matters. A repeated enable can evict the oldest
-// phone of an account at Policy.MaxRegistrations, or make a device with a new
-// token count as two. If its session began in the gap, the registration forgets
-// its client until the app enables push again. A new phone can ring for a
-// message from before it enabled push. Each takeover repairs again, until an
-// owner has saved a snapshot.
+// To notice such a gap, the snapshot's manifest names a record of the log, its
+// anchor. A shortened log loses the anchor before it loses any later change of
+// registrations; see partition.Owner.show and purgeReplaced. If the anchor or
+// the manifest is missing, the new owner takes the registrations from the
+// bucket, and then replays the rest of the log. Each takeover does so again,
+// until an owner has saved a snapshot. Without a gap the bucket is not trusted,
+// because it can lag behind a removal.
 //
-// README.md lists the gaps that an owner does not notice.
+// Limit: README.md lists the gaps that an owner does not notice. A repair has
+// these rare side effects:
+//
+//   - A removed phone comes back, if its owner died before it wrote the removal
+//     to the bucket, and the log no longer has the removal.
+//   - The replay repeats an enable that the bucket already has. That can evict
+//     the oldest phone of an account at Policy.MaxRegistrations, or make a
+//     device with a new token count as two. If the enable's session began in
+//     the gap, the registration forgets its client until the next enable.
+//   - A new phone rings for a message from before it enabled push.
 
 // repairSnapshot returns a copy of a snapshot, with the registrations of the
-// bucket. The argument is nil if the partition has no snapshot.
+// bucket. snapshot is nil if the partition has none.
 func (l *localPartition) repairSnapshot(ctx context.Context, snapshot []byte) ([]byte, error) {
 	n := l.node
 	n.log.limited(slog.LevelError, gapText, l.number, partition.ErrDamaged)
@@ -48,8 +53,8 @@ func (l *localPartition) repairSnapshot(ctx context.Context, snapshot []byte) ([
 			return nil, ctx.Err()
 		}
 	}
-	// A large partition can take longer than ctx allows.
 	revisions := l.queue.revisionsExcept(nil)
+	// The reads use n.ctx, because a large partition can outlast ctx.
 	accounts, err := n.accountsAt(n.ctx, revisions)
 	// The former owner may have written entries again meanwhile. Only the slow
 	// way through the whole bucket finds these.

@@ -34,7 +34,8 @@ func (o *Owner) Tailed(now time.Time, seq uint64, data []byte, err error) {
 		o.retryAfter(now, err)
 		return
 	}
-	// If the record is unreadable, it is from another node.
+	// An unreadable record is not this owner's own, so nothing has to be
+	// released. The error matters only if the partition is wanted.
 	held, err := o.readNewest(seq, data)
 	switch {
 	case !o.wanted && !o.unreleased:
