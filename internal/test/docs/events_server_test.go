@@ -242,14 +242,14 @@ func (s *server) roomMessage(ctx context.Context, account string, m push.Stanza,
 }
 
 func (s *server) stop(sessions []*session, store func(push.Stanza)) error {
-	raising, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	raising, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	for _, c := range sessions {
 		s.ended(raising, c)
 		s.storeQueue(raising, c, store)
 	}
 	// Close needs its own time, even if the events have waited for the Store.
-	closing, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	closing, cancel := context.WithTimeout(context.Background(), 8*time.Second)
 	defer cancel()
 	return s.engine.Close(closing)
 }
