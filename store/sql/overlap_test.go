@@ -113,7 +113,7 @@ func TestNoOverlap(t *testing.T) {
 			d.where += "&search_path=" + d.name()
 			return d.open(t, nil)
 		},
-		"a Listener without an Engine": func(t *testing.T, d database, _ *sqlstore.Store) push.Keeper {
+		"here has no Engine": func(t *testing.T, d database, _ *sqlstore.Store) push.Keeper {
 			return d.open(t, nil)
 		},
 	} {
