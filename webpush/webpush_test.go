@@ -644,8 +644,6 @@ func TestAcceptedPartsAreNotRepeated(t *testing.T) {
 	}
 }
 
-// TestKeyFile creates the key from several processes at once. There must be
-// only one key, and other users must not be able to read it.
 // TestKeyFileLogsNewKey checks that an operator learns of a key that he has
 // left behind in a move.
 func TestKeyFileLogsNewKey(t *testing.T) {
@@ -661,6 +659,8 @@ func TestKeyFileLogsNewKey(t *testing.T) {
 	assert.Contains(t, logged.String(), "webpush.key")
 }
 
+// TestKeyFile creates the key from several processes at once. There must be
+// only one key, and other users must not be able to read it.
 func TestKeyFile(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "webpush.key")
 	keys := make([]string, 8)

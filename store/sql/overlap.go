@@ -19,15 +19,17 @@ import (
 //
 // Limit: The warning is missing if the other process stores nothing, has a
 // version without the notice, or sends it before the Listener has connected. A
-// call of Keep within keepNoticePause after a notice sends none. Two domains
-// with a Store each and one Owner cause a needless warning.
+// call of Keep within keepNoticePause after a notice sends none, and a notice
+// that outlasts keepNoticeTimeout can be lost. Two domains with a Store each
+// and one Owner cause a needless warning.
 
-const (
-	// keepNoticeTimeout limits how long a notice occupies a connection.
-	keepNoticeTimeout = time.Second
-	// keepNoticePause is the time between the end of a notice and the next one.
-	keepNoticePause = time.Second
-)
+// keepNoticePause is the time between the end of a notice and the next one.
+const keepNoticePause = time.Second
+
+// keepNoticeTimeout limits how long a notice delays Keep and occupies a
+// connection. It is short, because Engine.Close may have little time and only
+// one connection. A test replaces it.
+var keepNoticeTimeout = 200 * time.Millisecond
 
 // overlapWatch contains what a Store needs to send and to recognise the notices
 // of Keep.
@@ -47,24 +49,26 @@ type overlapWatch struct {
 // so earlier versions ignore the notice.
 func overlapMark(table, owner string) string { return fmt.Sprintf("/%s/%x", table, owner) }
 
-// announceKeep tells other processes that s stores pending notifications. It
-// does not wait for the notice, and ignores its error. The notice is no part of
-// Keep's transaction, because PostgreSQL can refuse or delay notices while it
-// still stores rows (PreCommit_Notify in src/backend/commands/async.c).
-func (s *Store) announceKeep() {
+// announceKeep tells other processes that s has stored pending notifications.
+// It ignores errors. It waits for the notice, because a server that stops
+// closes its database next.
+//
+// The notice is no part of Keep's transaction, because PostgreSQL can refuse or
+// delay notices while it still stores rows (PreCommit_Notify in
+// src/backend/commands/async.c). It follows the transaction, so that the two do
+// not compete for a connection.
+func (s *Store) announceKeep(ctx context.Context) {
 	w := &s.overlap
 	if w.mark == "" || !w.isPaused.CompareAndSwap(false, true) {
 		return
 	}
-	go func() {
-		defer time.AfterFunc(keepNoticePause, func() { w.isPaused.Store(false) })
-		ctx, cancel := context.WithTimeout(context.Background(), keepNoticeTimeout)
-		defer cancel()
-		_ = s.hostCode.Guard(func() error {
-			_, err := s.db.ExecContext(ctx, sendNotice, s.Channel(), s.senderID+w.mark)
-			return err
-		})
-	}()
+	ctx, cancel := context.WithTimeout(ctx, keepNoticeTimeout)
+	defer cancel()
+	_ = s.hostCode.Call("", keepNoticeTimeout, func() error {
+		_, err := s.db.ExecContext(ctx, sendNotice, s.Channel(), s.senderID+w.mark)
+		return err
+	})
+	time.AfterFunc(keepNoticePause, func() { w.isPaused.Store(false) })
 }
 
 // warnOfOverlap logs a warning if payload is the notice of another Store that

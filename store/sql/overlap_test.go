@@ -18,6 +18,12 @@ import (
 
 // This file tests the warning about two processes with one Options.Owner.
 
+// watchOverlaps is like watchLog, and lets no notice time out.
+func watchOverlaps(t *testing.T) *double.Log {
+	sqlstore.AwaitKeepNotices(t)
+	return watchLog(t)
+}
+
 func overlapWarnings(log *double.Log) int {
 	return strings.Count(log.String(), "has the same Options.Owner")
 }
@@ -59,9 +65,12 @@ func TestOverlapIsLogged(t *testing.T) {
 		"a start at the old server's SIGTERM": false,
 	} {
 		t.Run(name, func(t *testing.T) {
-			d, log := newPostgres(t), watchLog(t)
+			d, log := newPostgres(t), watchOverlaps(t)
 			o := &sqlstore.Options{Owner: "xmpp 0 / é"}
-			oldStore, newStore := d.open(t, o), d.open(t, o)
+			oldDB, newStore := d.handle(t), d.open(t, o)
+			oldDB.SetMaxIdleConns(1) // as on a quiet server
+			oldStore, err := d.tryOpen(oldDB, o)
+			require.NoError(t, err)
 			mustEnable(t, oldStore, registration(account(0), "n1", 0), 5)
 			old := newWaiting(t, oldStore, unavailable, push.KeepLate)
 			if oldListens {
@@ -73,9 +82,10 @@ func TestOverlapIsLogged(t *testing.T) {
 			hasRead := func() bool { return old.Resumed().Done && successor.Resumed().Done }
 			require.Eventually(t, hasRead, time.Minute, time.Millisecond)
 
-			_, err := old.Handle(ctx, offlineMessage(0))
+			_, err = old.Handle(ctx, offlineMessage(0))
 			require.NoError(t, err)
 			require.NoError(t, old.Close(ctx))
+			require.NoError(t, oldDB.Close())
 			hasWarned := func() bool { return overlapWarnings(log) == 1 }
 			require.Eventually(t, hasWarned, time.Minute, time.Millisecond)
 			assert.Contains(t, log.String(), "stop a server before its successor starts")
@@ -84,7 +94,7 @@ func TestOverlapIsLogged(t *testing.T) {
 }
 
 func TestOverlapIsLoggedOnce(t *testing.T) {
-	d, log := newPostgres(t), watchLog(t)
+	d, log := newPostgres(t), watchOverlaps(t)
 	here := d.open(t, nil)
 	next := keepNotices(t, d, here)
 	for range 2 {
@@ -118,7 +128,7 @@ func TestNoOverlap(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d, log := newPostgres(t), watchLog(t)
+			d, log := newPostgres(t), watchOverlaps(t)
 			here := d.open(t, nil)
 			heard := listen(t, d, here)
 			next := keepNotices(t, d, here)
@@ -131,7 +141,7 @@ func TestNoOverlap(t *testing.T) {
 }
 
 func TestNoOverlapWithAnotherPrefix(t *testing.T) {
-	d, log := newPostgres(t), watchLog(t)
+	d, log := newPostgres(t), watchOverlaps(t)
 	here, other := d.open(t, nil), newPostgres(t).open(t, nil)
 	kept(t, here)
 	next := keepNotices(t, d, other)
@@ -144,7 +154,7 @@ func TestNoOverlapWithAnotherPrefix(t *testing.T) {
 // alerts and was killed. Then it copies the data as pushstore does.
 func TestNoOverlapAfterKill(t *testing.T) {
 	testenv.Long(t)
-	d, log := newPostgres(t), watchLog(t)
+	d, log := newPostgres(t), watchOverlaps(t)
 	here := d.open(t, nil)
 	mustEnable(t, here, registration(account(0), "n1", 0), 5)
 	next := keepNotices(t, d, here)
@@ -211,6 +221,7 @@ func TestKeepNeedsNoNotice(t *testing.T) {
 			ctx, cancel := context.WithTimeout(ctx, time.Minute)
 			defer cancel()
 			require.NoError(t, s.Keep(ctx, account(1), nil))
+			require.NoError(t, ctx.Err(), "Keep has waited for the notice")
 			e := newWaiting(t, s, unavailable, push.KeepLate)
 			_, err := e.Handle(ctx, offlineMessage(0))
 			require.NoError(t, err)
