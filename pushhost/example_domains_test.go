@@ -22,13 +22,23 @@ type routers struct {
 	byDomain sync.Map
 }
 
-// of returns the Router of a domain in prepared form. It creates the Router at
-// its first use, so the server can add a domain at any time.
+// prepared returns one spelling for each domain: in lower case, and in Unicode
+// instead of xn--.
+func prepared(domain string) string {
+	j, err := jid.Parse(domain)
+	if err != nil {
+		return domain
+	}
+	return j.Domainpart()
+}
+
+// of returns the Router of a domain. It creates the Router at its first use, so
+// the server can add a domain at any time.
 func (rs *routers) of(domain string) *push.Router {
 	send := func(ctx context.Context, to string, stanza []byte) error {
 		return rs.route(ctx, domain, to, stanza)
 	}
-	r, _ := rs.byDomain.LoadOrStore(domain, &push.Router{Host: domain, Send: send})
+	r, _ := rs.byDomain.LoadOrStore(prepared(domain), &push.Router{Host: domain, Send: send})
 	return r.(*push.Router)
 }
 
@@ -40,12 +50,7 @@ func (rs *routers) Publish(ctx context.Context, n *push.Notification) error {
 // reply is for each IQ result, IQ error and message of type error that is
 // addressed to one of the server's domains. The argument to is that domain.
 func (rs *routers) reply(to string, stanza []byte) {
-	// The library writes domains in lower case and in Unicode, never with xn--.
-	prepared, err := jid.Parse(to)
-	if err != nil {
-		return
-	}
-	r, ok := rs.byDomain.Load(prepared.Domainpart()) // a stranger's stanza must not create a Router
+	r, ok := rs.byDomain.Load(prepared(to)) // a stranger's stanza must not create a Router
 	if !ok {
 		return
 	}
