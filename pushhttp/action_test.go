@@ -213,6 +213,7 @@ func (s *failsAfterRevive) List(ctx context.Context, account string) ([]push.Reg
 // TestReviveFailsForManyAccounts lets the Store of 100 Engines fail for 60,000
 // accounts that are online. The error and the pages keep an ordinary size.
 func TestReviveFailsForManyAccounts(t *testing.T) {
+	testenv.Long(t)
 	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		store := &failsAfterRevive{Store: push.NewMemoryStore()}

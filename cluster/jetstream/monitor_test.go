@@ -437,3 +437,14 @@ func TestLateCopies(t *testing.T) {
 		})
 	}
 }
+
+// A server that has yet to create its copy does not find a stream either. With
+// a second missing stream, README.md says to restore the backup.
+func TestOneAnswerMakesNoStreamMissing(t *testing.T) {
+	var m settingsMonitor
+	assert.False(t, m.recordAnswer(logStream, jetstream.ErrStreamNotFound))
+	assert.False(t, m.recordAnswer(logStream, nil))
+	assert.False(t, m.recordAnswer(logStream, jetstream.ErrStreamNotFound))
+	assert.False(t, m.recordAnswer(snapshotsStream, jetstream.ErrStreamNotFound))
+	assert.True(t, m.recordAnswer(logStream, jetstream.ErrStreamNotFound))
+}

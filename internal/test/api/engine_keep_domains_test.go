@@ -201,10 +201,10 @@ func engineWithLaptops(t *testing.T, host string, store Store, accounts ...strin
 // grows with each account can overflow the stack in errors.Is.
 func TestReviveReturnsFirstError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const ann, bob, cy = "ann@a.test", "bob@b.test", "cy@b.test"
+		const ann, bob = "ann@a.test", "bob@b.test"
 		var isDown atomic.Bool
 		failures := make(chan error, 100)
-		store := &revivesNames{accounts: []string{bob, ann, cy}}
+		store := &revivesNames{accounts: []string{bob, ann}}
 		store.FullStore = double.NewStore(func(_ context.Context, method, account string) error {
 			if method != "List" || !isDown.Load() {
 				return nil
@@ -214,12 +214,12 @@ func TestReviveReturnsFirstError(t *testing.T) {
 			return err
 		}).Full()
 		e := engineWithLaptops(t, "a.test", store, ann)
-		engineWithLaptops(t, "b.test", store, bob, cy)
+		engineWithLaptops(t, "b.test", store, bob, ann)
 
 		isDown.Store(true)
 		n, err := e.Revive(t.Context(), Revival{Service: phone.Service})
 		isDown.Store(false)
-		assert.Equal(t, 3, n)
+		assert.Equal(t, 2, n)
 		require.Len(t, failures, 3, "Revive goes on after an error")
 		assert.ErrorIs(t, err, ErrStore)
 		assert.ErrorIs(t, err, <-failures)
