@@ -188,8 +188,8 @@ func TestReviveButton(t *testing.T) {
 	})
 }
 
-// failsAfterRevive is a Store that fails for good once it has revived its
-// accounts.
+// failsAfterRevive is a Store whose method List fails after the first call of
+// Revive.
 type failsAfterRevive struct {
 	push.Store
 	accounts []string
