@@ -23,7 +23,7 @@ func (d *Dialect) Name() string { return d.name }
 // AwaitKeepNotices lets no notice of Keep time out during a test, even if the
 // machine stalls. The test must not be parallel.
 func AwaitKeepNotices(t *testing.T) {
-	before := keepNoticeTimeout
-	t.Cleanup(func() { keepNoticeTimeout = before })
-	keepNoticeTimeout = time.Minute
+	before := keepNoticeWait
+	t.Cleanup(func() { keepNoticeWait = before })
+	keepNoticeWait = time.Minute
 }

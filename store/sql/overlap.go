@@ -19,17 +19,21 @@ import (
 //
 // Limit: The warning is missing if the other process stores nothing, has a
 // version without the notice, or sends it before the Listener has connected. A
-// call of Keep within keepNoticePause after a notice sends none, and a notice
-// that outlasts keepNoticeTimeout can be lost. Two domains with a Store each
-// and one Owner cause a needless warning.
+// call of Keep within keepNoticePause after a notice sends none, and a slow
+// notice can be cancelled. Two domains with a Store each and one Owner cause a
+// needless warning.
+//
+// Limit: If the deadline of Engine.Close ends while Keep waits for a notice,
+// Close reports that account as unsent, although it is stored.
 
 // keepNoticePause is the time between the end of a notice and the next one.
 const keepNoticePause = time.Second
 
-// keepNoticeTimeout limits how long a notice delays Keep and occupies a
-// connection. It is short, because Engine.Close may have little time and only
-// one connection. A test replaces it.
-var keepNoticeTimeout = 200 * time.Millisecond
+// keepNoticeWait is about how long Keep waits for a notice. It is short,
+// because Engine.Close may have little time and only one connection. The notice
+// is cancelled only after twice this time, because that closes its connection.
+// A test replaces keepNoticeWait.
+var keepNoticeWait = 200 * time.Millisecond
 
 // overlapWatch contains what a Store needs to send and to recognise the notices
 // of Keep.
@@ -57,15 +61,18 @@ func overlapMark(table, owner string) string { return fmt.Sprintf("/%s/%x", tabl
 // delay notices while it still stores rows (PreCommit_Notify in
 // src/backend/commands/async.c). It follows the transaction, so that the two do
 // not compete for a connection.
-func (s *Store) announceKeep(ctx context.Context) {
+func (s *Store) announceKeep() {
 	w := &s.overlap
 	if w.mark == "" || !w.isPaused.CompareAndSwap(false, true) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, keepNoticeTimeout)
-	defer cancel()
-	_ = s.hostCode.Call("", keepNoticeTimeout, func() error {
-		_, err := s.db.ExecContext(ctx, sendNotice, s.Channel(), s.senderID+w.mark)
+	// Without arguments, the drivers need only one round trip. Neither the
+	// channel nor the payload can contain a quote.
+	query := fmt.Sprintf("SELECT pg_notify('%s', '%s')", s.Channel(), s.senderID+w.mark)
+	_ = s.hostCode.Call("", keepNoticeWait, func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), 2*keepNoticeWait)
+		defer cancel()
+		_, err := s.db.ExecContext(ctx, query)
 		return err
 	})
 	time.AfterFunc(keepNoticePause, func() { w.isPaused.Store(false) })
