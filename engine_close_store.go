@@ -224,6 +224,7 @@ func (e *Engine) cancelHangingCalls(end time.Time) {
 		w := en.backlog.worker
 		mayCancel := w.job != nil && w.call.speed != nil && !w.call.cancelled
 		if mayCancel && !now.Before(w.hangsAt(end)) {
+			e.ops.Add(1) // Close must not end before the warning is logged
 			w.call.cancelled = true
 			w.call.state.Cancel()
 			e.storeHasHung.Store(true)
@@ -234,6 +235,7 @@ func (e *Engine) cancelHangingCalls(end time.Time) {
 	for method, n := range cancelled {
 		text := "push: Close has cancelled calls of " + method + " that took too long"
 		e.record("", slog.LevelWarn, text, slog.Int("calls", n))
+		e.ops.Add(-n)
 	}
 }
 
