@@ -120,8 +120,7 @@ func (l *Link) checkCertificate() (*x509.Certificate, error) {
 		err = l.verify(chain, l.cfg.Domain)
 	}
 	if errors.As(err, new(x509.UnknownAuthorityError)) {
-		return nil, fmt.Errorf("this server's certificate is not valid; replace it: %w; or %s",
-			err, mayLackRoots)
+		err = fmt.Errorf("%w; or %s", err, mayLackRoots)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("this server's certificate is not valid; replace it: %w", err)
