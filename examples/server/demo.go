@@ -564,7 +564,7 @@ func givePhones(s *Server, o *options, components net.Addr) (*peer.PushService, 
 		name, _, _ := strings.Cut(a.jid, "@")
 		enable := element.New(push.NS, "enable", "jid", "push."+s.domain, "node", name)
 		iq := element.New("", "iq", "type", "set", "id", "1").Add(enable)
-		phone := s.push.Open(pushhost.Client{JID: a.jid + "/phone"})
+		phone := s.push.Open(pushhost.Client{JID: a.jid + "/new phone"})
 		answer := phone.FromClient(pushhost.XML(iq.AppendAlone(nil)))
 		phone.Close()
 		if answer == nil || answer.Refusal != nil {

@@ -184,6 +184,8 @@ func TestAfterDemo(t *testing.T) {
 		done <- serveAfterDemo(ctx, &out, "-c2s", "127.0.0.1:0", "-upload", "127.0.0.1:0")
 	}()
 	port := out.waitFor(t, `/connect romeo@localhost server 127\.0\.0\.1 port (\d+)`)
+	// The inspector shows both.
+	out.waitFor(t, `(restarted), and that account has a new phone`)
 	romeo, err := peer.Connect(dialTCP(t, "127.0.0.1:"+port),
 		peer.Login{Domain: "localhost", User: "romeo", Password: "demo", Resource: "mine"})
 	require.NoError(t, err)
