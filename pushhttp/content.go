@@ -90,10 +90,10 @@ func saidInReplay(said string) string {
 const (
 	ownText     = "The notification contained the text of the message"
 	oneText     = "The notification was for several messages, and contained the text of one"
-	noText      = "The notification contained no text, so the app has to fetch the message."
+	noText      = "The notification contained no text, so the app has to fetch the details."
 	textUnknown = "These pages do not know whether the notification included the text."
 	onlyStandIn = "The notification only said “New Message!” or something similar, " +
-		"so the app has to fetch the text."
+		"so the app has to fetch the details."
 )
 
 // hashText returns a number that shows whether a text has changed.

@@ -149,3 +149,14 @@ func (s *randomStory) trueOfText(row shownRow, p *seenPublish) string {
 	}
 	return "do not know"
 }
+
+func TestCallHasNoTextToFetch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startWith(t, push.Config{})
+		s.enable(juliet, phone)
+		call := chat("c1", juliet)
+		call.Class, call.Content, call.Body = push.ClassUrgent, push.ContentCall, ""
+		s.raise(push.Offline{Account: juliet, Stanza: call})
+		assert.Contains(t, s.says("story?stanza=c1&jid="+juliet), "has to fetch the details")
+	})
+}
