@@ -83,7 +83,7 @@ func TestActions(t *testing.T) {
 		assert.Equal(t, 303, w.Code)
 		assert.Equal(t, "account?did=ping&jid=juliet%40example.com", w.Header().Get("Location"))
 		synctest.Wait()
-		assert.Contains(t, s.get(w.Header().Get("Location")).Body.String(), "is waking the device")
+		assert.Contains(t, s.says(w.Header().Get("Location")), "is waking phone silently")
 		page := s.get("account?view=events&jid=" + juliet).Body.String()
 		assert.Contains(t, page, "wake-up requested")
 		assert.Contains(t, page, "<bdi>phone</bdi> <bdi>woken by night watch</bdi>")
@@ -333,5 +333,38 @@ func TestUserOfAnotherEngine(t *testing.T) {
 		require.NoError(t, own.Close(t.Context()))
 		start("example.com", push.NewMemoryStore())
 		assert.Contains(t, other.get(page).Body.String(), appServer)
+	})
+}
+
+// TestConfirmationNamesDevice switches off one of two devices. The page must
+// say which one, but its address must not contain the device's token.
+func TestConfirmationNamesDevice(t *testing.T) {
+	stolen := push.Key{Service: appServer, Node: "token-4f1c9e2a"}
+	switchOff := func(s *scene) string {
+		s.asleep(juliet, stolen)
+		s.enable(juliet, push.Key{Service: appServer, Node: "other"})
+		form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {stolen.Node}}
+		address := s.post("disable", form).Header().Get("Location")
+		assert.Regexp(s.t, `^account\?did=disable&jid=[^&#]+$`, address)
+		return address
+	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, nil)
+		address := switchOff(s)
+		assert.Contains(t, s.says(address), "You have switched phone off.")
+
+		s.pages.cfg.Authorize = func(*http.Request) (string, bool) { return "day watch", true }
+		s.post("disable", url.Values{"jid": {juliet}, "service": {appServer}, "node": {"other"}})
+		s.pages.cfg.Authorize = anybody
+		assert.Contains(t, s.says(address), "You have switched phone off.", "after a colleague")
+
+		s = newScene(t, Config{Pseudonyms: true}, nil)
+		address = switchOff(s)
+		assert.Regexp(t, `You have switched device-\w+ off`, s.says(address))
+		assert.NotContains(t, s.get(address).Body.String(), stolen.Node)
+
+		s = newScene(t, Config{}, nil)
+		s.pages.cfg.History = nil
+		assert.Contains(t, s.says(switchOff(s)), "You have switched the device off.")
 	})
 }

@@ -52,5 +52,5 @@ func TestProxyWithoutHost(t *testing.T) {
 	}
 	assert.Contains(t, wake(), "Refused: the request seems to come from another website.")
 	s.serve(pushhttp.Config{Origin: origin})
-	assert.Contains(t, wake(), "is waking the device")
+	assert.Contains(t, wake(), "This server is waking")
 }
