@@ -20,12 +20,18 @@ import (
 // differ a little.
 const lateAfter = 5 * time.Second
 
-// isLate reports whether the event is known to have waited for lateAfter.
-func (d *Decided) isLate() bool {
+// isLate reports whether the event is known to have waited for lateAfter when
+// the log stored it. The time of the State does not show that, because it is
+// ahead of the log after a stall of the owner.
+//
+// Limit: If the clock of the log's leader is slow, a late event can seem
+// prompt. A removal then deletes a newer registration, and a question reads its
+// answer. With right clocks, an event that is less late does the same.
+func (d *Decided) isLate(stored time.Time) bool {
 	if d.vetoes == nil || d.vetoes.Requested.IsZero() {
 		return false
 	}
-	return d.At.Sub(d.vetoes.Requested) >= lateAfter
+	return stored.Sub(d.vetoes.Requested) >= lateAfter
 }
 
 // Removes returns why ev removes registrations, and a function that selects
@@ -46,12 +52,9 @@ func Removes(ev push.Event) (push.Reason, func(push.Key) bool) {
 	return push.ReasonNone, nil
 }
 
-// spareNewer reports whether d is a late removal that selects a newer
+// spareNewer reports whether the late event d is a removal that selects a newer
 // registration. If so, spareNewer removes only the older ones.
 func (s *State) spareNewer(a *account, d *Decided, out *Out) bool {
-	if !d.isLate() {
-		return false
-	}
 	reason, selects := Removes(d.Event)
 	if selects == nil {
 		return false
@@ -103,7 +106,5 @@ func mayBeOwnLine(st *push.Stanza) bool {
 // Limit: The earlier messages of the chat stay unread too. If a node's clock is
 // slow by lateAfter, that holds for all messages that she sends through it.
 func (d *Decided) spareAnswers() {
-	if d.isLate() {
-		d.Event = redact.Stanzas(d.Event, func(st *push.Stanza) { st.Automatic = true })
-	}
+	d.Event = redact.Stanzas(d.Event, func(st *push.Stanza) { st.Automatic = true })
 }

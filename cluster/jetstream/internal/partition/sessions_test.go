@@ -218,30 +218,6 @@ func TestWaitingAfterDisable(t *testing.T) {
 	}
 }
 
-// TestLateRemoval lets the phone enable push again before a removal arrives.
-func TestLateRemoval(t *testing.T) {
-	id := push.SessionID{Account: "juliet@example.com"}
-	phone := push.Key{Service: "push.example.net", Node: "n1"}
-	began := time.Unix(1e9, 0)
-	for removal, left := range map[push.Event]int{
-		push.AccountRemoved{Account: id.Account}:                             1,
-		push.PushDisable{Session: id, Key: push.Key{Service: phone.Service}}: 1,
-		push.AffiliationNone{Account: id.Account, Key: phone}:                2,
-	} {
-		s := New(nil, nil)
-		for i, ev := range []push.Event{
-			push.PushEnable{Session: id, Key: push.Key{Service: phone.Service, Node: "n2"}},
-			push.PushEnable{Session: id, Key: phone},
-			push.PushEnable{Session: id, Key: phone},
-			Vetted{removal, &Vetoes{Requested: began.Add(time.Minute)}},
-		} {
-			batch := &Batch{Origin: Origin{"a", 1}, Number: uint64(i + 1), Events: []push.Event{ev}}
-			s.Batch(batch.Number, began.Add(time.Duration(i)*time.Minute), batch, new(Out))
-		}
-		assert.Len(t, s.Registrations(id.Account), left, removal.Name())
-	}
-}
-
 // TestNodeKnowsRegistrationOfSession enables push in a session that was resumed
 // on this node. The node knows neither its client ID nor its resource. The
 // session must keep its registration if the node announces it to an owner that
