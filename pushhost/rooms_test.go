@@ -718,6 +718,31 @@ func TestRoomWritesToTheAccount(t *testing.T) {
 	}
 }
 
+// Only the desk is in the room. An occupant cannot make the phone expect a line,
+// which would ring it when the line does not come.
+func TestOccupantNamesMIX(t *testing.T) {
+	for name, line := range map[string]struct{ nick, content string }{
+		"text":     {"romeo", `<body>see urn:xmpp:mix:core:1</body>`},
+		"nickname": {"urn:xmpp:mucsub:0", bodyHi},
+		"element":  {"romeo", bodyHi + `<mix xmlns="urn:xmpp:mix:core:1"/>`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, push.Config{}, func(w *world) {
+				w.phone("phone")
+				desk := w.login("desk")
+				join(desk, "Jul")
+				m := el(`<message type="groupchat" id="n" from="%s/%s" to="%s/desk">%s</message>`,
+					room, line.nick, juliet, line.content)
+				w.Message(juliet, "", m)
+				desk.ToClient(m)
+				desk.FromClient(ack(2))
+				time.Sleep(time.Minute)
+				w.want()
+			})
+		})
+	}
+}
+
 type noStrangers struct{}
 
 func (noStrangers) Contact(context.Context, string, string) (bool, error) { return true, nil }
