@@ -38,6 +38,9 @@ type sessionCheck struct {
 	twiceUntil time.Duration
 	isClosed   bool // the server has called Close
 	isReplaced bool // the package has ended the session
+	// lastWordsUntil is the time until which a replaced or signed-out client
+	// may not know that its session has ended, or zero.
+	lastWordsUntil time.Duration
 	// closeBy is when the server should have ended the session after SignOut,
 	// or zero.
 	closeBy time.Duration
@@ -91,10 +94,21 @@ func (k *sessionCheck) unusableState() {
 }
 
 // replaced is called when the package ends the session.
-func (k *sessionCheck) replaced() { k.ifOn(func() { k.isReplaced = true }) }
+func (k *sessionCheck) replaced() {
+	k.allowLastWords()
+	k.ifOn(func() { k.isReplaced = true })
+}
+
+// allowLastWords is called when the server has a reason to end the session of a
+// live client. After Session.Close, the server can still read what the client
+// has sent meanwhile, and its </stream:stream> (RFC 6120 §4.4).
+func (k *sessionCheck) allowLastWords() {
+	k.ifOn(func() { k.lastWordsUntil = k.host.now() + time.Minute })
+}
 
 // signedOut is called when Host.SignOut returns.
 func (k *sessionCheck) signedOut() {
+	k.allowLastWords() // again, because SignOut can take a minute
 	k.ifOn(func() { k.closeBy = k.host.now() + 5*time.Second })
 }
 
@@ -219,6 +233,9 @@ func (k *sessionCheck) fromClient(data []byte) {
 	}
 	if t.name == "presence" && t.typ == "unsubscribed" {
 		k.count(refusalsFromClient, k.account)
+	}
+	if k.isClosed && k.host.now() < k.lastWordsUntil {
+		return
 	}
 	if k.closeBy != 0 && k.host.now() > k.closeBy {
 		k.hint(k.account, hintSignedOut)

@@ -718,6 +718,31 @@ func TestStrictFindsWrongFromClient(t *testing.T) {
 	})
 }
 
+// The server ends the session of a live client, which still sends its last
+// elements. A server that goes on serving the session is wrong.
+func TestStrictAllowsLastElements(t *testing.T) {
+	for name, end := range map[string]func(w *world){
+		"same resource": func(w *world) { w.login("phone") },
+		"same client":   func(w *world) { w.Open(pushhost.Client{JID: juliet + "/new", ID: "app"}) },
+		"signed out":    func(w *world) { require.NoError(w, w.SignOut(w.Context(), juliet)) },
+	} {
+		sendsAfter := func(wait time.Duration) func(w *world) {
+			return func(w *world) {
+				s := w.Open(pushhost.Client{JID: juliet + "/phone", ID: "app"})
+				s.FromClient(el(`<presence/>`))
+				end(w)
+				s.Close()
+				time.Sleep(wait)
+				s.FromClient(el(`</stream:stream>`))
+			}
+		}
+		playStrictly(t, []strictStory{
+			{name, "", sendsAfter(time.Minute - time.Second)},
+			{name + ", too late", "FromClient-late", sendsAfter(time.Minute)},
+		})
+	}
+}
+
 func TestStrictFindsMessageNotQueued(t *testing.T) {
 	const mistake = "ToClient-disconnected"
 	asleep := func(w *world) *pushhost.Session {
