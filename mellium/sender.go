@@ -160,9 +160,6 @@ func (s *Session) sendText(text []byte) error {
 	if err != nil {
 		return s.output().fail(err)
 	}
-	if e[0].(xml.StartElement).Name == (xml.Name{Space: stream.NS, Local: "error"}) {
-		s.output().beginEnd()
-	}
 	s.reply(e)
 	return nil
 }

@@ -368,14 +368,23 @@ func TestSenderCloseAndMessages(t *testing.T) {
 	}
 }
 
-func TestSenderMessageAfterStreamErrorRings(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, "TCP")
-		require.NoError(t, r.Sender().Send(t.Context(), stream.Conflict.TokenReader()))
-		r.deliver()
-		r.say(`</stream:stream>`)
-		assert.Equal(t, 1, r.lose())
-	})
+// A client ignores what follows a stream error, so its end tag must not confirm
+// a later message.
+func TestMessageAfterStreamErrorRings(t *testing.T) {
+	for name, send := range map[string]func(*rig, xml.TokenReader) error{
+		"Send": (*rig).Send,
+		"Sender": func(r *rig, e xml.TokenReader) error {
+			return r.Sender().Send(context.Background(), e)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "TCP")
+			require.NoError(t, send(r, stream.Conflict.TokenReader()))
+			r.deliver()
+			r.say(`</stream:stream>`)
+			assert.Equal(t, 1, r.lose(), name)
+		})
+	}
 }
 
 // A message misses the closed stream. The phone can still disable Push 2.0, but
