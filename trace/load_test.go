@@ -112,13 +112,14 @@ type step struct {
 	ev push.Event
 }
 
+var loadAccounts = []string{
+	"juliet@example.com", "romeo@example.com", "nurse@example.com", "stranger@example.com",
+}
+
 // randomLoad returns n random events. There are only a few accounts, sessions
 // and stanzas, so that events affect each other.
 func randomLoad(seed uint64, n int) []step {
 	rnd := rand.New(rand.NewPCG(seed, 0))
-	accounts := []string{
-		"juliet@example.com", "romeo@example.com", "nurse@example.com", "stranger@example.com",
-	}
 	services := []string{"push.example.net", "push.example.org"}
 	var steps []step
 	var at time.Duration
@@ -128,7 +129,7 @@ func randomLoad(seed uint64, n int) []step {
 		if rnd.IntN(4) > 0 {
 			at += time.Duration(rnd.IntN(40)) * 50 * time.Millisecond
 		}
-		a := accounts[rnd.IntN(len(accounts))]
+		a := loadAccounts[rnd.IntN(len(loadAccounts))]
 		id := "unknown"
 		if l := live[a]; len(l) > 0 && rnd.IntN(20) > 0 {
 			id = l[rnd.IntN(len(l))]

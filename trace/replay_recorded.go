@@ -66,7 +66,7 @@ func (r *Replay) catchUp(a *account, now time.Time) {
 		e := &r.dueEffects
 		e.Reset()
 		a.queueDue(at, e)
-		if slices.ContainsFunc(e.Drops, isFetched) {
+		if slices.ContainsFunc(e.Drops, hasNoLine) {
 			r.reportEffects(a, e, at)
 		} else {
 			r.reportEffects(a, e, now)
@@ -77,9 +77,9 @@ func (r *Replay) catchUp(a *account, now time.Time) {
 	}
 }
 
-// isFetched reports whether the timer has dropped a notification because its
-// device has stayed connected. No line of a recording has the time of that.
-func isFetched(d push.Drop) bool { return d.Reason == push.ReasonLive }
+// hasNoLine reports whether a recording lacks the time of a drop that the timer
+// has made. It has that time only for a notification that has expired.
+func hasNoLine(d push.Drop) bool { return d.Reason != push.ReasonTooOld }
 
 // queueDue calls Due where the recorded Engine has called it.
 func (a *account) queueDue(now time.Time, e *push.Effects) {
