@@ -66,6 +66,8 @@ func TestUndoPurge(t *testing.T) {
 func testUndoPurge(t *testing.T, database string) {
 	s := use(t, database)
 	want := regtest.Filled(juliet)
+	want.Enabled = want.Enabled.AddDate(-20, 0, 0) // in the past, even by a slow clock
+	want.Health.Succeeded = want.Enabled.Add(time.Hour)
 	_, err := s.Enable(t.Context(), want, 0)
 	require.NoError(t, err)
 	addDevice(t, s, "romeo@example.com", "n1", 48*time.Hour)
