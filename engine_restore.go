@@ -93,19 +93,22 @@ func (e *Engine) restoreAll() {
 		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
 		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
 		e.restoring.complete.Store(err == nil)
+		isDone := err == nil || e.ctx.Err() != nil
+		if !isDone { // before e.ops lets Close end
+			e.warnInBackground("push: stored notifications cannot be read", "", err)
+		}
 		switch n {
 		case 1:
 			e.ops.Add(-1)
 		case 2:
 			e.restoring.allowReads()
 		}
-		if err == nil || e.ctx.Err() != nil {
+		if isDone {
 			for en := range e.accounts { // see mayKeep
 				e.reschedule(en)
 			}
 			return
 		}
-		e.warnInBackground("push: stored notifications cannot be read", "", err)
 		select {
 		case <-time.After(storehealth.Pause(n)):
 		case <-closing: // one try at once, while Close can still use the result

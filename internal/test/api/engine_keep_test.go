@@ -854,3 +854,34 @@ func TestAcknowledgedCallCausesNoLaterWrites(t *testing.T) {
 		})
 	}
 }
+
+// The first read of the stored notifications fails while Close waits for it.
+// Close returns nil, so the log is the only sign. The order of two goroutines
+// decides whether a fault shows, so the test has many runs.
+func TestUnreadSnapshotsAreLoggedBeforeCloseEnds(t *testing.T) {
+	runs := 5000
+	if testing.Short() || testenv.Race {
+		runs = 200
+	}
+	failsSlowly := func(_ context.Context, method, _ string) error {
+		if method != "Kept" {
+			return nil
+		}
+		time.Sleep(time.Second)
+		return double.ErrDown
+	}
+	for range runs {
+		synctest.Test(t, func(t *testing.T) {
+			var log double.Log
+			e, err := New(Config{
+				Host: "example.com", Publisher: accept, Store: double.NewStore(failsSlowly).Full(),
+				Logger: slog.New(slog.NewTextHandler(&log, nil)),
+			})
+			require.NoError(t, err)
+			require.NoError(t, e.Close(t.Context()))
+			logged := log.String()
+			time.Sleep(time.Minute) // for a further read to end
+			require.Contains(t, logged, "stored notifications cannot be read")
+		})
+	}
+}
