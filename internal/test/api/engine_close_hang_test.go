@@ -263,3 +263,25 @@ func TestCloseTellsSlowFromFailingKeeper(t *testing.T) {
 		})
 	}
 }
+
+// Close cancels three reads at once. It must end soon after their repeats, and
+// not at its deadline.
+func TestCloseEndsSoonAfterSeveralCancelledCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := double.NewStore(hangingFor(3*time.Second, "List"))
+		e := newEngine(t, Config{
+			Publisher: accept, Store: store,
+			HookTimeout: 100 * time.Millisecond, StoreTimeout: time.Minute,
+		})
+		for _, account := range users(3) {
+			keep(t, store.Store, account, phone)
+			ev := offline("m1")
+			ev.Account = account
+			go func() { _, _ = e.Handle(t.Context(), ev) }()
+		}
+		pass(2 * time.Second)
+		began := time.Now()
+		require.NoError(t, closeWithin(t, e, 30*time.Second))
+		assert.Less(t, time.Since(began), 20*time.Second)
+	})
+}

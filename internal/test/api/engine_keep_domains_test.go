@@ -228,6 +228,28 @@ func TestReviveReturnsFirstError(t *testing.T) {
 	})
 }
 
+// Only the Engine of the call fails to read the account. The success of another
+// Engine must not hide that.
+func TestReviveKeepsOwnError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const ann = "ann@a.test"
+		var isDown atomic.Bool
+		store := &revivesNames{accounts: []string{ann}}
+		store.FullStore = double.NewStore(func(_ context.Context, method, _ string) error {
+			if method == "List" && isDown.Load() {
+				return double.ErrDown
+			}
+			return nil
+		}).Full()
+		e := engineWithLaptops(t, "a.test", store, ann)
+		engineWithLaptops(t, "b.test", store)
+		isDown.Store(true)
+		_, err := e.Revive(t.Context(), Revival{Service: phone.Service})
+		isDown.Store(false)
+		assert.ErrorIs(t, err, ErrStore)
+	})
+}
+
 // Another Engine closes while Revive waits for its first account. So Refresh
 // fails for that account, and returns ErrClosed for the next one.
 func TestReviveWhileOtherEngineCloses(t *testing.T) {
