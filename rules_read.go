@@ -30,6 +30,11 @@ type readSign struct {
 
 // reads reports whether the sign reads a message of its chat. The caller checks
 // that the message does not follow the one that a marker names.
+//
+// Limit: If the queue of a frozen client reports its copy of her answer late,
+// that copy reads the chat again. This drops the alert of an earlier message
+// that her phone lacks. It also drops that of a later message, if the server
+// has queued the copy after it.
 func (sign *readSign) reads(hash uint64, regs []*registration) bool {
 	p := &sign.place
 	i, inEvent := p.eventOrder[hash]

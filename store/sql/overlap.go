@@ -24,7 +24,8 @@ import (
 // needless warning.
 //
 // Limit: If the deadline of Engine.Close ends while Keep waits for a notice,
-// Close reports that account as unsent, although it is stored.
+// Close reports that account as unsent, although it is stored. With a single
+// connection, a hanging notice can use up a stop of under half a second.
 
 // keepNoticePause is the time between the end of a notice and the next one.
 const keepNoticePause = time.Second
