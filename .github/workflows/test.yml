@@ -38,10 +38,14 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # for the promised commits
+      # Each stage compiles other code, so it needs a cache of its own.
+      - run: echo ${{ matrix.stage }} >stage.txt
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
-          cache-dependency-path: "**/go.sum"
+          cache-dependency-path: |
+            **/go.sum
+            stage.txt
       - run: .ci/run ${{ matrix.stage }}
 
   lint:
@@ -53,7 +57,9 @@ jobs:
         with:
           go-version: "1.26"
           check-latest: true # govulncheck also reports faults of Go itself
-          cache-dependency-path: "**/go.sum"
+          cache-dependency-path: |
+            **/go.sum
+            .ci/lint
       - run: .ci/lint
       # hosts/jackal is left out, because it keeps the old version of gRPC that
       # jackal requires.

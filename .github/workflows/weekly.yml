@@ -1,0 +1,59 @@
+# Runs the checks that take too long for each commit: the whole gate, and
+# searches with new inputs. The jobs use no cache, as on a fresh machine.
+name: weekly
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  gate:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    # The gate installs Debian's packages as root. Its tests mount file systems,
+    # and make network namespaces.
+    container:
+      image: debian:12
+      options: --privileged --init
+    steps:
+      # Without git, the checkout has no history.
+      - run: apt-get update -qq && apt-get install -y -qq ca-certificates git
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # for the promised commits
+      # Git refuses a repository that belongs to the runner's user.
+      - run: chown -R root:root .
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: .ci/run
+
+  simulation:
+    runs-on: ubuntu-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      # By default, go test would end the run after ten minutes, as a failure.
+      - run: >-
+          go test ./internal/test/simulation -run TestSimulation -timeout 30m
+          -seed "$(date +%s)" -seeds 1000000 -for 10m
+
+  fuzz:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: .ci/fuzz 20000
