@@ -140,8 +140,7 @@ func (s *Session) reportReceived(m *message, st *push.Stanza) {
 // markPassedOn changes the entry's stanza st if it comes from an ended session.
 // A second copy is no news, and the user's old message reads nothing.
 func (e *entry) markPassedOn(st *push.Stanza) {
-	isSecondCopy := e.message != nil && !e.mayAlert && mayAlert(st) // see entryOfCopy
-	st.History = st.History || isSecondCopy
+	st.History = st.History || e.isSecondCopy(st)
 	st.Automatic = st.Automatic || e.doubtful && st.Content == push.ContentSent
 }
 
@@ -174,8 +173,7 @@ func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
 		}
 		return *r.missed, true
 	}
-	isReply := e.kind == push.KindIQ && !e.mayAlert
-	if !isReply {
+	if !e.isReply() {
 		st = s.account.host.queuedStanza(s.account.jid, e.original(), e.kind)
 	}
 	st.ID = cmp.Or(e.id, st.ID)
@@ -184,7 +182,5 @@ func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
 	}
 	st.History = st.History || e.history
 	e.markPassedOn(&st)
-	_, isRequest := e.Element.(*subscription)
-	isAnswered := isRequest && !e.mayAlert
-	return st, !isReply && !isAnswered
+	return st, !e.isReply() && !e.isAnsweredRequest()
 }
