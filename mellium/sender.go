@@ -43,11 +43,11 @@ import (
 // more than 16 MiB, or one that is not valid in XMPP. If the source of a write
 // fails inside an element, close the connection, as with mellium alone.
 //
-// Close and Conn().Close wait up to five seconds until the queue is written.
-// Package crypto/tls can take five more to close a connection. If you close the
-// connection in another way, call Close first. After the stream has ended, a
-// write fails, and reaches neither Reply nor Push. So use Session.Send for the
-// stanzas that wait for a resumption.
+// Close and Conn().Close wait up to five seconds until the queue is written,
+// and a write waits for Close. Package crypto/tls can take five more to close a
+// connection. If you close the connection in another way, call Close first.
+// After the stream has ended, a write fails, and reaches neither Reply nor
+// Push. So use Session.Send for the stanzas that wait for a resumption.
 //
 // Session.Serve passes an awaited reply to the waiting call instead of the
 // handler. As with mellium alone, it pauses until that reply is closed, and a
