@@ -110,14 +110,15 @@ var durations = regexp.MustCompile(`(under )?[\d.]+ (ms|s|min)\b`)
 
 // content returns all texts of main, even those in closed folds, without
 // durations and the times on axes. It also returns each HTML element with its
-// classes, which decide the column of a result.
+// classes, which decide the column of a result, and the target of each link.
 func (s *site) content() []string {
 	s.t.Helper()
 	text := eval[string](s, `(function describe(node) {
 		if (node instanceof Text) return node.data.trim() ? [node.data] : [];
 		if (node.matches("text[data-at]")) return [];
 		const classes = [...node.classList].filter((name) => name != "new");
-		const own = node instanceof HTMLElement ? [[node.nodeName, ...classes].join(".")] : [];
+		const target = node.id == "ticket" ? "" : node.getAttribute("href"); // that one has a time
+		const own = node instanceof HTMLElement ? [[node.nodeName, ...classes, target].join(" ")] : [];
 		return own.concat(...[...node.childNodes].map(describe));
 	})(document.querySelector("main")).join("\n")`)
 	return strings.Split(durations.ReplaceAllString(text, "a while"), "\n")

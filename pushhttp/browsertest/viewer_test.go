@@ -2,6 +2,7 @@ package browsertest
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/chromedp/cdproto/emulation"
@@ -86,7 +87,7 @@ func TestUpdateKeepsTypedText(t *testing.T) {
 		`(e => [e.value, e.selectionStart, e.selectionEnd].join(" "))(document.activeElement)`))
 }
 
-func TestUpdateKeepsZoneOfFilter(t *testing.T) {
+func TestUpdateKeepsZone(t *testing.T) {
 	s := watch(t)
 	s.night()
 	_, err := chromedp.Call(s.ctx, emulation.SetTimezoneOverride,
@@ -96,6 +97,8 @@ func TestUpdateKeepsZoneOfFilter(t *testing.T) {
 	s.bringNews()
 	assert.Equal(t, []string{"Asia/Tokyo", "2020-02-02T11:02"}, eval[[]string](s,
 		`["tz", "from"].map((name) => new FormData(document.forms.filter).get(name).slice(0, 16))`))
+	assert.True(t, eval[bool](s, `(before => (times(document), axes(document),
+		before == document.body.innerHTML))(document.body.innerHTML)`), "times are in UTC again")
 }
 
 // The last card moves to the top, because its device is disabled. The focus is
@@ -234,6 +237,78 @@ func TestUpdateKeepsPlaceInLongList(t *testing.T) {
 	s.do(click(".held"))
 	assert.True(t, eval[bool](s, `document.querySelector(".message a").href.endsWith("m120")`))
 	s.quiet()
+}
+
+// The selected row moves to the top of the list. The window must not follow it.
+func TestUpdateKeepsPlaceAmongUsers(t *testing.T) {
+	s := watch(t)
+	for i := range 48 {
+		s.raise(enable(fmt.Sprint("user", i, "@example.com"), phone))
+	}
+	s.load("accounts")
+	const link = "tbody tr:nth-child(20) a"
+	s.do(withElement(link, "e.scrollIntoView()"), selectText(link))
+	user := s.selection()
+	before := eval[float64](s, `scrollY`)
+	s.raise(offline("m1", user))
+	s.update()
+	require.Equal(t, user, eval[string](s, `document.querySelector("tbody a").textContent`))
+	assert.InDelta(t, before, eval[float64](s, `scrollY`), 2)
+}
+
+// The last card is still in the window, above the list that the viewer reads.
+func TestUpdateKeepsPlaceBelowCards(t *testing.T) {
+	s := watch(t)
+	s.raise(enable(juliet, phone), enable(juliet, tablet))
+	for i := range 25 {
+		s.raise(offline(fmt.Sprint("m", i), juliet))
+	}
+	s.load("account?jid=" + juliet)
+	s.do(withElement("article:last-of-type", "e.scrollIntoView()"))
+	const top = `document.querySelector("#devices").getBoundingClientRect().bottom`
+	before := eval[float64](s, top)
+	s.raise(enable(juliet, lost))
+	s.update()
+	require.Equal(t, 3, eval[int](s, `document.querySelectorAll("article").length`))
+	assert.InDelta(t, before, eval[float64](s, top), 2)
+}
+
+// A triple click selects up to the beginning of the next block. A new headline
+// then comes before that block.
+func TestUpdateKeepsTripleClick(t *testing.T) {
+	s := watchNight(t, "account?jid="+juliet)
+	s.do(withElement("h1 .of", `getSelection().setBaseAndExtent(
+		e.firstChild.firstChild, 0, e.nextElementSibling, 0)`))
+	s.bringNews()
+	assert.Equal(t, juliet, strings.TrimSpace(s.selection()))
+}
+
+// The next two tests give the script markup of their own, because few stories
+// cause these changes.
+
+// change shows one content of main, runs statements, and shows another.
+func (s *site) change(before, statements, after string) {
+	s.t.Helper()
+	s.run(fmt.Sprintf(`const fresh = document.cloneNode(true);
+		document.querySelector("main").innerHTML = %q;
+		fresh.querySelector("main").innerHTML = %q;
+		%s; show(fresh)`, before, after, statements))
+}
+
+// A move would close the open list of a <select>, and lose the scroll position.
+func TestUpdateMovesNothingBelowRemovedPart(t *testing.T) {
+	s := watchNight(t, "")
+	s.change("\n<p id=a></p>\n<p id=b></p>\n", `
+		new MutationObserver((all) => window.removed = all.flatMap((r) => [...r.removedNodes]))
+			.observe(document.querySelector("main"), {childList: true})`, "\n<p id=b></p>\n")
+	assert.Equal(t, []string{"a"}, eval[[]string](s, `removed.flatMap((node) => node.id ?? [])`))
+}
+
+func TestUpdateFindsLinkInOtherParagraph(t *testing.T) {
+	s := watchNight(t, "")
+	s.change(`<p>1 at <a href="a">A</a></p>`, `document.querySelector("main a").focus()`,
+		`<p>1 at <a href="b">B</a></p><p>2 at <a href="a">A</a></p>`)
+	assert.Equal(t, "A", s.focused())
 }
 
 // The operator switches off a second device in another tab.
