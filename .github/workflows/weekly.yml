@@ -31,6 +31,10 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
+      # The client xmpp.js does not run on Debian's Node.js 18.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "20"
       - run: .ci/run
 
   simulation:
