@@ -64,6 +64,7 @@ func TestUpdateKeepsChoices(t *testing.T) {
 	s.do(click("#revive summary"), choose("[name=cause]", "item-not-found"),
 		choose("[name=since]", "1h"))
 	s.run(`document.activeElement.blur()`)
+	s.raise(disable(juliet, lost)) // a new load no longer offers the chosen cause
 	s.bringNews()
 	assert.Equal(t, "service=push.example.net&cause=item-not-found&since=1h", eval[string](s,
 		`new URLSearchParams(new FormData(document.querySelector("#revive[open] form"))) + ""`))
@@ -267,7 +268,7 @@ func TestUpdateKeepsPlaceBelowCards(t *testing.T) {
 	s.do(withElement("article:last-of-type", "e.scrollIntoView()"))
 	const top = `document.querySelector("#devices").getBoundingClientRect().bottom`
 	before := eval[float64](s, top)
-	s.raise(enable(juliet, lost))
+	s.raise(enable(juliet, push.Key{Service: tablet.Service, Node: "watch"}))
 	s.update()
 	require.Equal(t, 3, eval[int](s, `document.querySelectorAll("article").length`))
 	assert.InDelta(t, before, eval[float64](s, top), 2)
