@@ -44,7 +44,7 @@ import (
 // fails inside an element, close the connection, as with mellium alone.
 //
 // Close and Conn().Close wait up to five seconds until the queue is written,
-// and a write waits for Close. Package crypto/tls can take five more to close a
+// and writes wait meanwhile. Package crypto/tls can take five more to close a
 // connection. If you close the connection in another way, call Close first.
 // After the stream has ended, a write fails, and reaches neither Reply nor
 // Push. So use Session.Send for the stanzas that wait for a resumption.

@@ -102,6 +102,10 @@ func (k *sessionCheck) replaced() {
 // allowLastWords is called when the server has a reason to end the session of a
 // live client. After Session.Close, the server can still read what the client
 // has sent meanwhile, and its </stream:stream> (RFC 6120 §4.4).
+//
+// Limit: The package does not learn of other reasons, such as the server's
+// limit for sessions. Nor does it spare a session that is closed before Open or
+// SignOut.
 func (k *sessionCheck) allowLastWords() {
 	k.ifOn(func() { k.lastWordsUntil = k.host.now() + time.Minute })
 }
