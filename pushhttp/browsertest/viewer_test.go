@@ -37,7 +37,7 @@ func watchNight(t *testing.T, path string) *site {
 // the page.
 func (s *site) bringNews() {
 	s.t.Helper()
-	s.answerWith(&push.ReplyError{Type: "cancel", Condition: "forbidden"})
+	s.answerWith(&push.ReplyError{Type: "cancel", Condition: "gone"})
 	s.raise(enable(juliet, push.Key{Service: phone.Service, Node: "a new phone"}),
 		offline("news", juliet))
 	s.settle()
