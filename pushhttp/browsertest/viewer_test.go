@@ -274,6 +274,43 @@ func TestUpdateKeepsPlaceBelowCards(t *testing.T) {
 	assert.InDelta(t, before, eval[float64](s, top), 2)
 }
 
+// The viewer reads an open card, and the list is in the window too.
+func TestUpdateKeepsPlaceInOpenCard(t *testing.T) {
+	s := watch(t)
+	s.raise(enable(juliet, phone))
+	for i := range 25 {
+		s.raise(offline(fmt.Sprint("m", i), juliet))
+	}
+	s.settle()
+	s.load("account?jid=" + juliet)
+	s.do(click(card(phone)+"summary"), withElement(card(phone), "e.scrollIntoView()"))
+	const top = `document.querySelector("article").getBoundingClientRect().top`
+	before := eval[float64](s, top)
+	s.raise(enable(juliet, tablet))
+	s.update()
+	require.Equal(t, 2, eval[int](s, `document.querySelectorAll("article").length`))
+	assert.InDelta(t, before, eval[float64](s, top), 2)
+}
+
+func TestUpdateKeepsPlaceAtEndOfWaiting(t *testing.T) {
+	s := watch(t)
+	s.answerWith(errBusy)
+	addWaiting := func(from, to int) {
+		for i := from; i < to; i++ {
+			user := fmt.Sprint("user", i, "@example.com")
+			s.raise(enable(user, phone), offline("m1", user))
+		}
+		s.is(fmt.Sprintf(`refresh(), document.querySelectorAll("tbody tr").length == %d`, to))
+	}
+	s.load("waiting")
+	addWaiting(0, 30)
+	s.run(`scrollTo(0, document.body.scrollHeight)`)
+	before := eval[float64](s, `scrollY`)
+	require.Positive(t, before)
+	addWaiting(30, 33)
+	assert.InDelta(t, before, eval[float64](s, `scrollY`), 2)
+}
+
 // A triple click selects up to the beginning of the next block. A new headline
 // then comes before that block.
 func TestUpdateKeepsTripleClick(t *testing.T) {
