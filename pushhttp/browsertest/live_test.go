@@ -91,7 +91,8 @@ func TestOpenPages(t *testing.T) {
 // the page meanwhile, so a difference counts only if two new loads agree.
 func (s *site) compareWith(other *site) (want, got []string) {
 	s.t.Helper()
-	address := eval[string](s, `location.href`)
+	// With a fragment, the browser would not load the same page again.
+	address := eval[string](s, `location.href.split("#")[0]`)
 	var previous []string
 	for range 20 {
 		s.update()
