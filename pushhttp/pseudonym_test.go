@@ -138,7 +138,7 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 		visited, buttons := make(map[string]bool), make(map[string]string)
 		for ; len(todo) > 0; todo = todo[1:] {
 			path := todo[0]
-			if visited[path] {
+			if visited[path] || strings.HasSuffix(path, "/docs/runbook.md") { // on another site
 				continue
 			}
 			visited[path] = true
