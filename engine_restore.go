@@ -94,7 +94,8 @@ func (e *Engine) restoreAll() {
 		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
 		e.restoring.complete.Store(err == nil)
 		isDone := err == nil || e.ctx.Err() != nil
-		if !isDone { // before e.ops lets Close end
+		// The warning comes first, because Close can end after e.ops.Add(-1).
+		if !isDone {
 			e.warnInBackground("push: stored notifications cannot be read", "", err)
 		}
 		switch n {

@@ -31,10 +31,10 @@ type readSign struct {
 // reads reports whether the sign reads a message of its chat. The caller checks
 // that the message does not follow the one that a marker names.
 //
-// Limit: If the queue of a frozen client reports its copy of her answer late,
-// that copy reads the chat again. This drops the alert of an earlier message
-// that her phone lacks. It also drops that of a later message, if the server
-// has queued the copy after it.
+// Limit: A client that hangs can have a copy of the user's answer in its queue.
+// When that queue is reported, the copy reads the chat again. This drops the
+// alert of an earlier message that her phone lacks. It also drops the alert of
+// a later message, if the server has queued the copy after that message.
 func (sign *readSign) reads(hash uint64, regs []*registration) bool {
 	p := &sign.place
 	i, inEvent := p.eventOrder[hash]

@@ -38,9 +38,9 @@ type sessionCheck struct {
 	twiceUntil time.Duration
 	isClosed   bool // the server has called Close
 	isReplaced bool // the package has ended the session
-	// lastWordsUntil is the time until which a replaced or signed-out client
-	// may not know that its session has ended, or zero.
-	lastWordsUntil time.Duration
+	// lateElementsUntil is the time until which FromClient may still follow
+	// Close, or zero; see allowLateElements.
+	lateElementsUntil time.Duration
 	// closeBy is when the server should have ended the session after SignOut,
 	// or zero.
 	closeBy time.Duration
@@ -95,24 +95,22 @@ func (k *sessionCheck) unusableState() {
 
 // replaced is called when the package ends the session.
 func (k *sessionCheck) replaced() {
-	k.allowLastWords()
+	k.allowLateElements()
 	k.ifOn(func() { k.isReplaced = true })
 }
 
-// allowLastWords is called when the server has a reason to end the session of a
-// live client. After Session.Close, the server can still read what the client
-// has sent meanwhile, and its </stream:stream> (RFC 6120 §4.4).
+// allowLateElements lets FromClient follow Session.Close for a minute. It is
+// called when the client is replaced or signed out. The server can then still
+// read the client's last stanzas, and its </stream:stream> (RFC 6120 §4.4).
 //
-// Limit: The package does not learn of other reasons, such as the server's
-// limit for sessions. Nor does it spare a session that is closed before Open or
-// SignOut.
-func (k *sessionCheck) allowLastWords() {
-	k.ifOn(func() { k.lastWordsUntil = k.host.now() + time.Minute })
+// Limit: Strict still reports late elements if the server closes the session
+// before it calls Open or SignOut, or for a reason of its own.
+func (k *sessionCheck) allowLateElements() {
+	k.ifOn(func() { k.lateElementsUntil = k.host.now() + time.Minute })
 }
 
 // signedOut is called when Host.SignOut returns.
 func (k *sessionCheck) signedOut() {
-	k.allowLastWords() // again, because SignOut can take a minute
 	k.ifOn(func() { k.closeBy = k.host.now() + 5*time.Second })
 }
 
@@ -238,7 +236,7 @@ func (k *sessionCheck) fromClient(data []byte) {
 	if t.name == "presence" && t.typ == "unsubscribed" {
 		k.count(refusalsFromClient, k.account)
 	}
-	if k.isClosed && k.host.now() < k.lastWordsUntil {
+	if k.isClosed && k.host.now() < k.lateElementsUntil {
 		return
 	}
 	if k.closeBy != 0 && k.host.now() > k.closeBy {

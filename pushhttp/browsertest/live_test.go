@@ -194,7 +194,7 @@ func twoAtOnce(id push.SessionID) []push.Event {
 	}
 }
 
-// threeNodes is a cluster of which one node can be missing.
+// threeNodes is a cluster with three nodes. A test can let one of them fail.
 type threeNodes struct{ isOneMissing atomic.Bool }
 
 func (c *threeNodes) Status() cluster.Status {

@@ -25,8 +25,9 @@ const lateAfter = 5 * time.Second
 // ahead of the log after a stall of the owner.
 //
 // Limit: If the clock of the log's leader is slow, a late event can seem
-// prompt. A removal then deletes a newer registration, and a question reads its
-// answer. With right clocks, an event that is less late does the same.
+// prompt. A late removal then deletes a newer registration, and the user's late
+// message marks the answer to it as read. Even with right clocks, that happens
+// to an event that has waited for less than lateAfter.
 func (d *Decided) isLate(stored time.Time) bool {
 	if d.vetoes == nil || d.vetoes.Requested.IsZero() {
 		return false
