@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270104150013-32cefcd6573c
+	github.com/xmpp-push/push v0.0.0-20270104152440-756047aae109
 )
 
 require (

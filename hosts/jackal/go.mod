@@ -9,8 +9,8 @@ require (
 	github.com/kkyr/fig v0.2.0
 	github.com/ortuman/jackal v0.64.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270104150013-32cefcd6573c
-	github.com/xmpp-push/push/store/sql v0.0.0-20270104150013-32cefcd6573c
+	github.com/xmpp-push/push v0.0.0-20270104152440-756047aae109
+	github.com/xmpp-push/push/store/sql v0.0.0-20270104152440-756047aae109
 	golang.org/x/net v0.65.0
 	google.golang.org/grpc v1.38.0
 	gopkg.in/yaml.v2 v2.4.0
