@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,6 +19,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
@@ -41,6 +43,7 @@ type replayedTrace struct {
 	// If differences is empty and not nil, the pages say that all decisions are
 	// the same as the recorded ones.
 	differences []pushhttp.Difference
+	firstTime   time.Time // time of the first event
 	lastTime    time.Time // time of the last event
 }
 
@@ -68,6 +71,7 @@ func readAll(src io.Reader, o options, stderr io.Writer) (*replayedTrace, error)
 			w.differences = []pushhttp.Difference{}
 		}
 		if rec.Config == nil {
+			w.firstTime = cmp.Or(w.firstTime, rec.Time())
 			w.lastTime = rec.Time()
 		} else {
 			w.host = rec.Config.Host
@@ -104,6 +108,9 @@ func (w *replayedTrace) Handle(context.Context, push.Event) (push.Decision, erro
 // Host returns the server's domain. With it, the pages can look up users by
 // name alone.
 func (w *replayedTrace) Host() string { return w.host }
+
+// Recorded tells the pages which time the trace covers.
+func (w *replayedTrace) Recorded() (first, last time.Time) { return w.firstTime, w.lastTime }
 
 func (w *replayedTrace) Inspect(_ context.Context, account string) (push.AccountStatus, error) {
 	w.mu.Lock()
@@ -174,7 +181,7 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 	if all := w.history.Explain(o.why); len(all) > 0 {
 		return printExplanations(all, o, stdout, stderr), nil
 	}
-	at := "find?" + url.Values{"q": {o.why}, "tz": {o.zone.String()}}.Encode()
+	at := "find?" + url.Values{"q": {w.resolveTime(o.why, o.zone, stderr)}}.Encode()
 	var p lookupPage
 	for range 3 { // the look-up redirects to a page, which can redirect to the correct spelling
 		to, _, _ := strings.Cut(p.get(w.pages, at), "#")
@@ -197,6 +204,22 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 	p.print(o.zone, stdout)
 	return 0, nil
 }
+
+// resolveTime returns a question with the date and the zone of its time written
+// out, because the pages do not know the zone Local. It says on stderr what the
+// time means, since scripts read the first lines of stdout.
+func (w *replayedTrace) resolveTime(question string, zone *time.Location, stderr io.Writer) string {
+	what, at := probe.SplitQuestion(question, w.lastTime.In(zone))
+	if at.IsZero() || w.lastTime.IsZero() {
+		return question
+	}
+	format := func(t time.Time) string { return t.In(zone).Format(fullTime) }
+	warnf(stderr, "the time means %s; the recording is from %s to %s",
+		format(at), format(w.firstTime), format(w.lastTime))
+	return what + " " + at.UTC().Format(time.RFC3339Nano)
+}
+
+const fullTime = "2006-01-02 15:04:05 MST"
 
 // printExplanations prints what happened to a message. It returns the exit
 // status.
@@ -227,7 +250,7 @@ func printExplanations(all []pushhttp.Explanation, o options, stdout, stderr io.
 }
 
 func printHeading(w io.Writer, at time.Time, kind, account, from string) {
-	fmt.Fprintf(w, "%s  %s of %s", at.Format("2006-01-02 15:04:05 MST"), kind, printable(account))
+	fmt.Fprintf(w, "%s  %s of %s", at.Format(fullTime), kind, printable(account))
 	if from != "" {
 		fmt.Fprintf(w, " from %s", printable(from))
 	}
@@ -281,7 +304,7 @@ func (f *lookupPage) print(zone *time.Location, w io.Writer) {
 		}
 	}
 	for _, s := range f.Steps {
-		fmt.Fprintf(w, "%s  %s\n", s.At.In(zone).Format("2006-01-02 15:04:05 MST"), s.What)
+		fmt.Fprintf(w, "%s  %s\n", s.At.In(zone).Format(fullTime), s.What)
 	}
 	for _, e := range f.Errors {
 		fmt.Fprintf(w, "  %s: %s\n", printable(e.Condition), e.Means)

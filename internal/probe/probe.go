@@ -1,7 +1,7 @@
 // Package probe gives other packages of this repository access to unexported
-// parts of the packages push and pushhost. An exported method would become API
-// that has to stay, and a file export_test.go serves only the tests of its own
-// folder.
+// parts of the packages push, pushhost and pushhttp. An exported method would
+// become API that has to stay, and a file export_test.go serves only the tests
+// of its own folder.
 //
 // Package push imports probe, so probe cannot import push. That is why some
 // functions are variables, with arguments of type any.
@@ -96,3 +96,8 @@ var Waited func(notification any) *waitfor.Cause
 // InRoom reports whether a session of a *push.Account is known to be in a room.
 // Package push sets this variable.
 var InRoom func(account any, session string) bool
+
+// SplitQuestion separates the time from a text for the inspector's field "Look
+// up". The time is in the zone of now unless the text names one, and it is zero
+// if the text has none. Package pushhttp sets this variable.
+var SplitQuestion func(text string, now time.Time) (what string, at time.Time)
