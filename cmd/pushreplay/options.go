@@ -97,7 +97,7 @@ func (o *options) prepare() error {
 	return nil
 }
 
-// reportUnused warns of the flags that have no effect.
+// reportUnused warns of the flags that have no effect, or not the intended one.
 func (o *options) reportUnused(fs *flag.FlagSet, args []string, stderr io.Writer) {
 	// A script may repeat a flag to override its own default.
 	if textfile.IsTerminal(stderr) {
@@ -108,6 +108,9 @@ func (o *options) reportUnused(fs *flag.FlagSet, args []string, stderr io.Writer
 	}
 	if !slices.Contains([]string{"auto", "always", "never"}, o.color) {
 		warnf(stderr, "-color %q has no effect: it can be auto, always or never", o.color)
+	}
+	if o.user != "" && !strings.Contains(o.user, "@") {
+		warnf(stderr, "-user needs a whole address, such as %s@example.com", printable(o.user))
 	}
 	mode, used := o.mode()
 	fs.Visit(func(f *flag.Flag) {
@@ -302,7 +305,8 @@ func isAbout(l *trace.Line, device string) bool {
 	if l.Node == nil {
 		return false
 	}
-	return device == *l.Node || device == l.Service || device == l.Service+"/"+*l.Node
+	isPrinted := device == shortNode(*l.Node) || device == key(l.Service, *l.Node)
+	return isPrinted || device == *l.Node || device == l.Service || device == l.Service+"/"+*l.Node
 }
 
 // isProblem reports whether a line describes a problem.

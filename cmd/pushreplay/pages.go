@@ -148,11 +148,15 @@ func (w *replayedTrace) Services() []push.ServiceStatus {
 	return w.replay.Services()
 }
 
-// serve serves the pages of a recording until the command is interrupted.
-func serve(src io.Reader, o options, stderr io.Writer) error {
+// serve serves the pages of a recording until the command is interrupted. It
+// first closes the files, which a server on Windows could not rename or remove.
+func serve(src io.Reader, files []*os.File, o options, stderr io.Writer) error {
 	w, err := readAll(src, o, stderr)
 	if err != nil {
 		return err
+	}
+	for _, f := range files {
+		f.Close()
 	}
 	l, err := net.Listen("tcp", o.serve)
 	if err != nil {

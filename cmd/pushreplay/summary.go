@@ -25,7 +25,6 @@ type summary struct {
 	skippedBy   map[string]int  // decisions not to notify a device, by reason
 	drops       map[string]int  // dropped notifications by reason
 	failures    map[string]int  // failed publishes by error
-	recorded    bool            // the trace contains decisions to compare with
 	notified    map[string]bool // pairs of a device and a stanza that were notified
 	observed    map[string]int  // notifications of the recorded server, by device and stanza
 }
@@ -56,7 +55,6 @@ func (s *summary) record(rec *trace.Record) {
 		s.first = rec.At
 	}
 	s.last = rec.At
-	s.recorded = s.recorded || rec.Decided != nil
 	if rec.Event != nil {
 		s.events++
 		if len(s.accounts) < maxTracked {
@@ -123,7 +121,7 @@ func (v *textView) end(result comparison) {
 	case result.incomparable > 0:
 		fmt.Fprintf(w, "\n  No difference was found, but %s not compared.\n",
 			are(result.incomparable, "account"))
-	case !s.recorded:
+	case !result.hasDecisions:
 	case result.stopped:
 		fmt.Fprintf(w, "\n  No difference was found before the line that cannot be used.\n")
 	case result.lacksPublishes:

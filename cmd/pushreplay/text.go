@@ -269,8 +269,11 @@ func key(service, node string) string {
 	if node == "" {
 		return printable(service)
 	}
-	return printable(service) + "/" + printable(words.Abbreviate(node, 48))
+	return printable(service) + "/" + shortNode(node)
 }
+
+// shortNode returns a device's token as the output has it.
+func shortNode(node string) string { return printable(words.Abbreviate(node, 48)) }
 
 func detail(s string) string {
 	if s == "" {
