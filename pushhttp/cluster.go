@@ -59,8 +59,14 @@ func ownerNote(owner string) sentence {
 		return nil
 	}
 	return phrase("The node %v owns this user: it decides and sends the notifications. "+
-		"Look up the user on its pages to see the messages.", owner)
+		"Look up the user on its pages to see the messages. "+onOtherNode, owner)
 }
+
+// These sentences say what the history of a node lacks.
+const (
+	onOtherNode  = "Messages from an outage or a restart can be on another node."
+	notInCluster = "A cluster keeps no messages or connections of a user without a device."
+)
 
 // clusterView describes the cluster as this node sees it. The overview contains
 // it, and the page "cluster" returns it as JSON.
@@ -135,8 +141,11 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 				"servers run. "+advice)
 	case missing != "":
 		more := "The other nodes take over its users."
-		nextStopLosesMajority := len(st.Nodes)-1 <= len(st.Missing)+1
-		if nextStopLosesMajority {
+		switch lead := len(st.Nodes) - len(st.Missing); {
+		case lead <= 0:
+			more += " But they cannot if half of the NATS servers or more ran inside " +
+				"the missing nodes. Then start those nodes."
+		case lead <= 2:
 			more += " If one more node stops, the cluster accepts no more events, " +
 				"because its log needs more than half of its servers."
 		}
@@ -157,8 +166,8 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 		head := fmt.Sprintf("*The cluster’s log is missing or out of date on %d of %d servers*",
 			len(late), st.Copies)
 		add(phrase(head+": %v", strings.Join(late, ", ")),
-			"This is normal for some seconds after a start. Otherwise check their disks first. "+
-				"Stop no other server meanwhile.")
+			"This is normal for some seconds after a start. Otherwise check that they run, "+
+				"and check their disks. Stop no other server meanwhile.")
 	}
 	if sum.Lag >= maxLag {
 		add(phrase("*This node is too slow*"), plural(int(sum.Lag), "message")+

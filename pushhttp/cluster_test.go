@@ -4,8 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"html"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -215,5 +218,118 @@ func TestOwnerIsNamed(t *testing.T) {
 		}
 		assert.Contains(t, other.says("account?jid="+juliet), "notified lastsee the node n2")
 		assert.NotContains(t, other.get("account?jid="+juliet).Body.String(), `class="strip"`)
+	})
+}
+
+// withLocalSenders returns a node at which each of the senders has written to
+// Juliet. They have no device, so the node has none of their own events.
+func withLocalSenders(t *testing.T, senders ...string) *scene {
+	s := newScene(t, Config{Cluster: ownedBy("n1")}, nil)
+	s.enable(juliet, phone)
+	for _, from := range senders {
+		st := chat("id-"+strings.ReplaceAll(from, "@", "-"), juliet)
+		st.From = from
+		s.raise(push.Offline{Account: juliet, Stanza: st})
+		time.Sleep(time.Minute)
+	}
+	return s
+}
+
+const recipientsAnswer = "1 device was notified"
+
+func TestUserWithoutDeviceInCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := withLocalSenders(t, "paris@example.com", "anna@second.example", "example.com",
+			"sms.example.com", "romeo@example.net")
+		s.enable("bert@second.example", phone)
+		o := &operator{t: t, s: s}
+		for _, what := range []string{
+			"paris", "paris@example.com", "Paris@Example.com 00:00", "anna@second.example",
+		} {
+			assert.Contains(t, plain(o.lookUp(what).body), notInCluster, what)
+		}
+		for _, what := range []string{
+			"example.com", "sms.example.com 00:03", "romeo@example.net", "id-paris-example.com",
+		} {
+			assert.Contains(t, plain(o.lookUp(what).body), recipientsAnswer, what)
+		}
+
+		s.pages.cfg.Engine = unreachable{s.Engine}
+		assert.NotContains(t, plain(o.lookUp("paris").body), recipientsAnswer)
+	})
+}
+
+func TestLinkToLocalSenderInCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := withLocalSenders(t, "paris@example.com")
+		link := regexp.MustCompile(`(?s)<h3>Senders</h3>.*?href="(.*?)"`)
+		for _, hides := range []bool{false, true} {
+			s := node.with(Config{History: node.History, Cluster: ownedBy("n1"), Pseudonyms: hides})
+			m := link.FindStringSubmatch(s.get("").Body.String())
+			require.NotNil(t, m)
+			assert.Contains(t, s.follow(html.UnescapeString(m[1])), recipientsAnswer)
+		}
+	})
+}
+
+// TestNodeSpeaksForItself checks what the pages of a node say about their
+// reach, and that a single server says none of it.
+func TestNodeSpeaksForItself(t *testing.T) {
+	const counts = "counts only the users, devices and notifications of this node"
+	const romeo = "romeo@example.com"
+	pages := map[string][]string{
+		"":         {counts, "1 device is disabled there now at this node"},
+		"devices":  {counts, "1 device disabled at this node"},
+		"waiting":  {counts, "Nobody is waiting at this node"},
+		"accounts": {counts},
+		"services": {counts},
+		"service?name=" + appServer: {counts, "lately at this node", "Nobody is waiting at this node",
+			"1 device disabled at this node", "the devices of all nodes"},
+		"service?name=other.example":    {"push service at this node"},
+		"account?jid=" + juliet:         {"only the messages that this node has handled"},
+		"account?jid=" + romeo:          {notInCluster, "None is known"},
+		"story?stanza=m9&jid=" + juliet: {onOtherNode},
+	}
+	synctest.Test(t, func(t *testing.T) {
+		gone := &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+		single := newScene(t, Config{}, failWith(gone))
+		single.enable(juliet, phone)
+		single.storeOffline("m1", juliet, time.Second)
+		single.enable(romeo, phone)
+		single.raise(push.PushDisable{Session: push.SessionID{Account: romeo}, Key: phone})
+		node := single.with(Config{History: single.History, Cluster: ownedBy("n1")})
+		for path, wants := range pages {
+			for _, want := range wants {
+				assert.Contains(t, node.says(path), want, path)
+			}
+			assert.NotRegexp(t, "node|cluster", single.says(path), path)
+		}
+	})
+}
+
+// unlisted is the Engine of a node whose partitions do not answer.
+type unlisted struct{ unreachable }
+
+func (unlisted) Disabled(context.Context, int) ([]push.Registration, error) {
+	return nil, errors.New("no answer")
+}
+
+func TestNodeWithoutMajority(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st := cluster.Status{Node: "a", Nodes: []string{"a"}, Missing: []string{"b", "c"}}
+		s := newScene(t, Config{Cluster: statusFunc(func() cluster.Status { return st })}, nil)
+		s.enable(juliet, phone)
+		assert.Contains(t, s.says(""), "Then start those nodes.")
+		assert.NotContains(t, s.says(""), "If one more node stops")
+
+		st = cluster.Status{Node: "a", Nodes: []string{"a", "b", "c"}}
+		assert.Contains(t, s.says(""), "All is well as far as these pages know",
+			"the History has not learned of the outage")
+
+		s.pages.cfg.Engine = unlisted{unreachable{s.Engine}}
+		s.pages.off.changedNow()
+		for _, path := range []string{"account?jid=" + juliet, "devices"} {
+			assert.NotContains(t, s.says(path), "database", path)
+		}
 	})
 }
