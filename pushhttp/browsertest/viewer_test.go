@@ -2,10 +2,12 @@ package browsertest
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/performance"
 	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -42,6 +44,14 @@ func (s *site) bringNews() {
 		offline("news", juliet))
 	s.settle()
 	s.update()
+}
+
+// write sends Juliet the messages with these numbers.
+func (s *site) write(from, to int) {
+	for i := from; i < to; i++ {
+		s.raise(offline(fmt.Sprint("m", i), juliet))
+	}
+	s.settle()
 }
 
 // card returns the beginning of a selector for something in a device's card.
@@ -215,24 +225,18 @@ func TestUpdateKeepsRowsWithSameID(t *testing.T) {
 
 func TestUpdateKeepsPlaceInLongList(t *testing.T) {
 	s := watch(t)
-	write := func(from, to int) {
-		for i := from; i < to; i++ {
-			s.raise(offline(fmt.Sprint("m", i), juliet))
-		}
-		s.settle()
-	}
 	s.raise(enable(juliet, phone))
-	write(0, 60)
+	s.write(0, 60)
 	s.load("account?jid=" + juliet)
 	s.do(withElement(".message:nth-child(20)", "e.scrollIntoView(); window.row = e.id"))
 	const top = `document.getElementById(row).getBoundingClientRect().top`
 	before := eval[float64](s, top)
-	write(60, 120) // none of the rows is on the first page any longer
+	s.write(60, 120) // none of the rows is on the first page any longer
 	s.bringNews()
 	assert.InDelta(t, before, eval[float64](s, top), 2)
 
 	s.do(withElement(".held", "e.focus(); scrollTo(0, 0)"))
-	write(120, 121)
+	s.write(120, 121)
 	s.update()
 	assert.Equal(t, "Show 50 new entries", s.focused())
 	s.do(click(".held"))
@@ -321,7 +325,7 @@ func TestUpdateKeepsTripleClick(t *testing.T) {
 	assert.Equal(t, juliet, strings.TrimSpace(s.selection()))
 }
 
-// The next two tests give the script markup of their own, because few stories
+// The next three tests give the script markup of their own, because few stories
 // cause these changes.
 
 // change shows one content of main, runs statements, and shows another.
@@ -347,6 +351,36 @@ func TestUpdateFindsLinkInOtherParagraph(t *testing.T) {
 	s.change(`<p>1 at <a href="a">A</a></p>`, `document.querySelector("main a").focus()`,
 		`<p>1 at <a href="b">B</a></p><p>2 at <a href="a">A</a></p>`)
 	assert.Equal(t, "A", s.focused())
+}
+
+// The second paragraph moves to the top. The viewer has selected it from right
+// to left, up to the end of the first one.
+func TestUpdateKeepsSelectionFromRightToLeft(t *testing.T) {
+	s := watchNight(t, "")
+	s.change(`<p id=a>other</p><p id=b>tablet</p>`,
+		`getSelection().setBaseAndExtent($("b").firstChild, 6, $("a").firstChild, 5)`,
+		`<p id=b>tablet</p><p id=a>other</p>`)
+	assert.Equal(t, "tablet", strings.TrimSpace(s.selection()))
+}
+
+// A second device gives each of 30 rows a further column.
+func TestUpdateLaysOutFewTimes(t *testing.T) {
+	s := watch(t)
+	s.raise(enable(juliet, phone))
+	s.write(0, 30)
+	s.load("account?jid=" + juliet)
+	s.raise(enable(juliet, tablet))
+	s.write(30, 31)
+	call(s, performance.Enable, performance.EnableParams{})
+	layouts := func() float64 {
+		all, err := chromedp.Call(s.ctx, performance.GetMetrics, struct{}{})
+		require.NoError(t, err)
+		isCount := func(m *performance.Metric) bool { return m.Name == "LayoutCount" }
+		return all.Metrics[slices.IndexFunc(all.Metrics, isCount)].Value
+	}
+	before := layouts()
+	s.update()
+	assert.LessOrEqual(t, layouts()-before, 6.0)
 }
 
 // The operator switches off a second device in another tab.

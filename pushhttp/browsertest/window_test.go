@@ -53,6 +53,9 @@ func TestBarShowsFailedUpdates(t *testing.T) {
 	proxy := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `<!doctype html><main id="main">Log in</main>`)
 	})
+	unauthorized := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusUnauthorized)
+	})
 
 	for _, width := range []int64{390, 1280} {
 		s.do(chromedp.EmulateViewport(width, 500))
@@ -62,7 +65,10 @@ func TestBarShowsFailedUpdates(t *testing.T) {
 		}{
 			{dead, "No connection to the server"},
 			{proxy, "No connection to the server"},
+			{http.NotFoundHandler(), "No connection to the server"}, // as Traefik answers
 			{loggedOut, "You are logged out"},
+			{unauthorized, "You are logged out"},
+			{http.RedirectHandler("/login", http.StatusFound), "to a login"},
 			{restarted, "The server no longer has this page"},
 		} {
 			s.replacePages(c.server)
@@ -71,6 +77,7 @@ func TestBarShowsFailedUpdates(t *testing.T) {
 			s.update()
 			assert.True(t, s.shows("#state"), "%s at %d pixels", c.want, width)
 			assert.Contains(t, s.state(), c.want)
+			assert.Contains(t, s.state(), "This page is from")
 			assert.Contains(t, s.text(), "to juliet@example.com")
 
 			s.replacePages(healthy)
@@ -78,6 +85,50 @@ func TestBarShowsFailedUpdates(t *testing.T) {
 			assert.Equal(t, "Live", s.state())
 			assert.False(t, s.shows("#state"), "the bar stays")
 		}
+	}
+}
+
+// The server dies while the tab is hidden. Two days later, the operator looks.
+func TestBarSaysHowOldThePageIs(t *testing.T) {
+	s := watchNight(t, "")
+	s.run(`window.today = "2020-02-02T12:00"; window.Date = class extends Date {
+		constructor(...given) { super(...(given.length ? given : [today])) }
+	}`)
+	s.update()
+	s.run(`today = "2020-02-04T12:00"`)
+	s.replacePages(dead)
+	s.update()
+	assert.Contains(t, s.state(), "This page is from 2 Feb")
+}
+
+// The filter is closed in one list, and open in the other.
+func TestHeldButtonMovesAndCoversNothing(t *testing.T) {
+	const covered = `(a => [...document.querySelectorAll(
+		"#messages :is(h2, summary, .heads bdi, .message), #filters[open] :is(select, input, button, a)"
+	)].filter((e) => {
+		const b = e.getBoundingClientRect();
+		return a.left < b.right && b.left < a.right && a.top < b.bottom - 1 && b.top < a.bottom - 1;
+	}).map((e) => e.outerHTML))(document.querySelector(".held").getBoundingClientRect())`
+	const rowTop = `document.activeElement.getBoundingClientRect().top`
+	for name, query := range map[string]string{"closed": "", "open": "&only=silent"} {
+		t.Run(name, func(t *testing.T) {
+			s := watch(t)
+			s.raise(enable(juliet, phone), enable(juliet, tablet))
+			s.write(0, 25)
+			s.load("account?jid=" + juliet + query)
+			s.do(withElement("#messages", "e.scrollIntoView()"),
+				withElement(".message", "e.focus({preventScroll: true})"))
+			before := eval[float64](s, rowTop)
+			s.write(25, 37)
+			s.update()
+			require.Contains(t, s.text(), "Show 12 new entries")
+			assert.InDelta(t, before, eval[float64](s, rowTop), 2)
+			for _, width := range []int64{1280, 390, 320} {
+				s.do(chromedp.EmulateViewport(width, 600),
+					withElement("#messages", "e.scrollIntoView()"))
+				assert.Empty(t, eval[[]string](s, covered), "at %d pixels", width)
+			}
+		})
 	}
 }
 
