@@ -58,14 +58,22 @@ class Client {
     this.onCallEnd = onCallEnd;
   }
 
-  // login returns when the session is bound and available.
+  // login returns when the session is bound and available. user is a name, or
+  // an address at this server's domain.
   async login(user, password) {
     this.domain = (await (await fetch('domain')).text()).trim();
+    if (user.toLowerCase().endsWith(`@${this.domain}`)) user = user.slice(0, user.lastIndexOf('@'));
+    // The end of an earlier try says nothing about this one.
+    if (this.socket) this.socket.onclose = null;
+    this.socket?.close();
     this.socket = new WebSocket(`${location.protocol === 'https:' ? 'wss' : 'ws'}://${location.host}/xmpp-websocket`, 'xmpp');
     const elements = [];
     let wake = () => {};
     const fail = new Promise((_, reject) => { this.socket.onclose = () => reject(new Error('The connection has ended.')); });
-    fail.catch(() => say('Not connected. Reload this page to log in.'));
+    fail.catch(() => {
+      $('notify').disabled = true;
+      say('Not connected. Reload this page to log in.');
+    });
     this.socket.onmessage = e => {
       elements.push(new DOMParser().parseFromString(e.data, 'text/xml').documentElement);
       wake();
@@ -243,7 +251,9 @@ $('login').onsubmit = async event => {
 
 $('notify').onclick = async () => {
   try {
-    if (await Notification.requestPermission() !== 'granted') throw new Error('The browser does not allow notifications here.');
+    if (await Notification.requestPermission() !== 'granted') {
+      throw new Error('The browser does not allow notifications here. Allow them in its settings for this site.');
+    }
     await navigator.serviceWorker.register('worker.js');
     await client.notify(await navigator.serviceWorker.ready);
     say('You will be notified. Close this page and have somebody write to you.');
