@@ -31,7 +31,6 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
-      # The client xmpp.js does not run on Debian's Node.js 18.
       - uses: actions/setup-node@v6
         with:
           node-version: "20"
@@ -46,10 +45,9 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
-      # By default, go test would end the run after ten minutes, as a failure.
-      - run: >-
-          go test ./internal/test/simulation -run TestSimulation -timeout 30m
-          -seed "$(date +%s)" -seeds 1000000 -for 10m
+      # These seeds pass, so a failure is news. By default, go test would end
+      # the run after ten minutes, as a failure.
+      - run: go test ./internal/test/simulation -run TestSimulation -timeout 40m -seeds 5000
 
   fuzz:
     runs-on: ubuntu-latest

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/xmpp-push/push"
 )
 
 // This file contains the records that the oracle needs.
@@ -25,6 +27,29 @@ type entry struct {
 
 func (s *server) note(u *user, format string, args ...any) {
 	s.story = append(s.story, entry{s.now(), u, format, args})
+}
+
+// narrator returns an Observer that adds the decisions and drops to the story.
+func (p *process) narrator() *push.Observer {
+	note := func(account, format string, args ...any) {
+		p.lock()
+		defer p.unlock()
+		p.note(p.byJID[account], "    "+format, args...)
+	}
+	o := &push.Observer{Quick: true}
+	o.Affected = func(account string, _ time.Time, e *push.Effects) {
+		for _, drop := range e.Drops {
+			note(account, "%s: dropped, %v", drop.Key.Node, drop.Reason)
+		}
+	}
+	o.Decided = func(_ uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
+		note(d.Account, "%T", ev)
+		for _, v := range d.Verdicts {
+			note(d.Account, "%s: notify %v, %v", v.Node, v.Notify, v.Reason)
+		}
+		o.Affected(d.Account, at, &d.Effects)
+	}
+	return o
 }
 
 func (d *device) breaks(promise, format string, args ...any) {
