@@ -59,14 +59,9 @@ func ownerNote(owner string) sentence {
 		return nil
 	}
 	return phrase("The node %v owns this user: it decides and sends the notifications. "+
-		"Look up the user on its pages to see the messages. "+onOtherNode, owner)
+		"Look up the user on its pages to see the messages. "+
+		"Those from an outage or a restart can be on another node.", owner)
 }
-
-// These sentences say what the history of a node lacks.
-const (
-	onOtherNode  = "Messages from an outage or a restart can be on another node."
-	notInCluster = "A cluster keeps no messages or connections of a user without a device."
-)
 
 // clusterView describes the cluster as this node sees it. The overview contains
 // it, and the page "cluster" returns it as JSON.

@@ -235,7 +235,10 @@ func withLocalSenders(t *testing.T, senders ...string) *scene {
 	return s
 }
 
-const recipientsAnswer = "1 device was notified"
+const (
+	recipientsAnswer = "1 device was notified"
+	notInCluster     = "No node keeps the messages or connections of a user without a device"
+)
 
 func TestUserWithoutDeviceInCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -276,6 +279,7 @@ func TestLinkToLocalSenderInCluster(t *testing.T) {
 // reach, and that a single server says none of it.
 func TestNodeSpeaksForItself(t *testing.T) {
 	const counts = "counts only the users, devices and notifications of this node"
+	const handled = "knows only the messages that it has handled"
 	const romeo = "romeo@example.com"
 	pages := map[string][]string{
 		"":         {counts, "1 device is disabled there now at this node"},
@@ -286,9 +290,9 @@ func TestNodeSpeaksForItself(t *testing.T) {
 		"service?name=" + appServer: {counts, "lately at this node", "Nobody is waiting at this node",
 			"1 device disabled at this node", "the devices of all nodes"},
 		"service?name=other.example":    {"push service at this node"},
-		"account?jid=" + juliet:         {"only the messages that this node has handled"},
+		"account?jid=" + juliet:         {handled},
 		"account?jid=" + romeo:          {notInCluster, "None is known"},
-		"story?stanza=m9&jid=" + juliet: {onOtherNode},
+		"story?stanza=m9&jid=" + juliet: {handled},
 	}
 	synctest.Test(t, func(t *testing.T) {
 		gone := &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
