@@ -237,7 +237,7 @@ func withLocalSenders(t *testing.T, senders ...string) *scene {
 
 const (
 	recipientsAnswer = "1 device was notified"
-	notInCluster     = "No node keeps the messages or connections of a user without a device"
+	notInCluster     = "No node learns of messages or connections while a user has no device"
 )
 
 func TestUserWithoutDeviceInCluster(t *testing.T) {

@@ -9,11 +9,12 @@ import "time"
 // there is no event. A nil *recording stands for a running server.
 type recording struct{ first, last time.Time }
 
-// lacks reports whether t is before the first event or after the last. The link
-// for a ticket ends a second after the last event, and counts as inside.
+// lacks reports whether t is before the first event or after the last. The
+// minute of the first event counts as inside, because people type no seconds.
+// So does the second after the last event, at which the link for a ticket ends.
 func (r *recording) lacks(t time.Time) bool {
 	hasTimes := r != nil && !r.last.IsZero() && !t.IsZero()
-	return hasTimes && (t.Before(r.first) || t.Sub(r.last) > time.Second)
+	return hasTimes && (t.Before(r.first.Truncate(time.Minute)) || t.Sub(r.last) > time.Second)
 }
 
 // clamp returns t, or the time of the first event if that is later. A file can

@@ -110,7 +110,7 @@ func (o *options) reportUnused(fs *flag.FlagSet, args []string, stderr io.Writer
 		warnf(stderr, "-color %q has no effect: it can be auto, always or never", o.color)
 	}
 	if o.user != "" && !strings.Contains(o.user, "@") {
-		warnf(stderr, "-user needs a whole address, such as %s@example.com", printable(o.user))
+		warnf(stderr, "-user needs a whole address, such as juliet@example.com")
 	}
 	mode, used := o.mode()
 	fs.Visit(func(f *flag.Flag) {

@@ -213,7 +213,7 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 // out, because the pages do not know the zone Local. It says on stderr what the
 // time means, since scripts read the first lines of stdout.
 func (w *replayedTrace) resolveTime(question string, zone *time.Location, stderr io.Writer) string {
-	what, at := probe.SplitQuestion(question, w.lastTime.In(zone))
+	what, at := probe.SplitQuestion(strings.TrimSpace(question), w.lastTime.In(zone))
 	if at.IsZero() || w.lastTime.IsZero() {
 		return question
 	}

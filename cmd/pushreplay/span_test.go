@@ -50,6 +50,13 @@ func TestWhyDeniesOnlyWhatItKnows(t *testing.T) {
 	}
 }
 
+func TestWhyInTheFirstMinute(t *testing.T) {
+	beginsLater := strings.ReplaceAll(laterFile, "1777644000000", "1777644030000") // 14:00:30
+	_, out, _ := command(t, beginsLater, "-why", "juliet 14:00")
+	assert.Contains(t, out, "14:00:30 UTC  message of juliet")
+	assert.NotContains(t, out, "nothing from before")
+}
+
 // The message may have come a minute later, in the next file.
 func TestWhyNearTheEnd(t *testing.T) {
 	endsQuietly := strings.ReplaceAll(laterFile, `"offline","user":"juliet`, `"offline","user":"anna`)
@@ -74,9 +81,10 @@ func TestWhySaysWhatTheTimeMeans(t *testing.T) {
 	for _, c := range []struct{ what, zone, means, finds string }{
 		{"juliet 14:00", "UTC", "2026-05-01 14:00:00 UTC", "message of juliet"},
 		{"juliet 17:00", "UTC", "2026-04-30 17:00:00 UTC", outside},
-		{"23:00 juliet", "Asia/Tokyo", "2026-05-01 23:00:00 JST", "23:00:00 JST  message"},
 		{"juliet 16:00", "Local", "2026-05-01 16:00:00 Local", "16:00:00 Local  message"},
 		{"romeo@example.net 14:00", "UTC", "2026-05-01 14:00:00 UTC", "message of juliet"},
+		{"juliet 14:00 UTC", "Local", "2026-05-01 16:00:00 Local", "16:00:00 Local  message"},
+		{" 23:00 juliet", "Asia/Tokyo", "2026-05-01 23:00:00 JST", "23:00:00 JST  message"},
 		{"14:00", "UTC", "2026-05-01 14:00:00 UTC", "juliet@example.com"},
 		{"anna 14:00", "UTC", "2026-05-01 14:00:00 UTC", ""},
 	} {
@@ -106,7 +114,7 @@ func TestServedPagesBeginWithTheFile(t *testing.T) {
 	for path, wants := range map[string][]string{
 		"":                              {"All is well since 14:00", "last 2 h", "numbers of the recording"},
 		juliet:                          {"the last 2 h", "had no connection"},
-		"service?name=push.example.net": {`Answers in the last 2 h"`},
+		"service?name=push.example.net": {`Answers in the last 2 h"`, "last hour of the recording"},
 		"devices":                       {"No device is disabled in this recording"},
 		"waiting":                       {"Nobody is waiting in this recording"},
 		"accounts?at=2026-05-01T13:00":  {outside},
