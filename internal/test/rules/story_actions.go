@@ -2,6 +2,7 @@ package rules
 
 import (
 	"cmp"
+	_ "embed"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,9 +15,33 @@ import (
 
 // This file performs the actions of a scenario.
 
+// forms has a line for each step but "restart", which checks its own word.
+// Brackets mark an optional word, and "…" allows further ones. The comment of
+// TestRules has the options, and says what each step does.
+//
+//go:embed forms.txt
+var forms string
+
+// checkForm refuses a step that lacks a word, or has one that would be ignored.
+func checkForm(verb string, args []string) error {
+	for form := range strings.Lines(forms) {
+		words := strings.Fields(form)
+		most := len(words) - 1
+		least := most - strings.Count(form, "[")
+		isTooLong := len(args) > most && !strings.Contains(form, "…")
+		if words[0] == verb && (len(args) < least || isTooLong) {
+			return fmt.Errorf("write %q", strings.TrimSpace(form))
+		}
+	}
+	return nil
+}
+
 // happen performs one action.
 func (s *story) happen(verb string, args []string) error {
 	args, opts := options(args)
+	if err := checkForm(verb, args); err != nil {
+		return err
+	}
 	user := s.spell.account(cmp.Or(opts["user"], "juliet"))
 	session := func() push.SessionID {
 		return push.SessionID{Account: cmp.Or(s.users[args[0]], user), ID: args[0]}
@@ -132,8 +157,13 @@ func (s *story) control(verb, user string, args []string, opts map[string]string
 			args = args[1:]
 		}
 		s.answers[service] = strings.Join(args, " ")
+		_, _, err := s.reply(strings.TrimPrefix(s.answers[service], "all-"))
+		return err
 	case "answer":
-		reply, _ := s.reply(args[1])
+		reply, _, err := s.reply(args[1])
+		if err != nil {
+			return err
+		}
 		if !s.server.endPublish(user, key(args[0]), reply) {
 			return fmt.Errorf("no publish is in flight")
 		}
@@ -167,7 +197,7 @@ func (s *story) control(verb, user string, args []string, opts map[string]string
 		}
 		s.print(user, "%s", idle)
 	default:
-		return fmt.Errorf("unknown action")
+		return fmt.Errorf("unknown action; the comment of TestRules lists the steps")
 	}
 	return nil
 }

@@ -2,10 +2,10 @@ package rules
 
 import (
 	"cmp"
+	"fmt"
+	"slices"
 	"strings"
 	"time"
-
-	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 )
@@ -32,7 +32,7 @@ func (s *story) answerText(n *push.Notification) string {
 // answer returns the reply to a publish, and its delay.
 func (s *story) answer(n *push.Notification) (push.Reply, time.Duration) {
 	text, all := strings.CutPrefix(s.answerText(n), "all-")
-	reply, delay := s.reply(text)
+	reply, delay, _ := s.reply(text) // the step "answers" has checked it
 	if reply.NotBefore.IsZero() {
 		return reply, delay
 	}
@@ -42,35 +42,40 @@ func (s *story) answer(n *push.Notification) (push.Reply, time.Duration) {
 	return push.Reply{}, 0
 }
 
+// errorTypes are the types of a stanza error (RFC 6120 §8.3.2).
+var errorTypes = []string{"auth", "cancel", "continue", "modify", "wait"}
+
 // reply parses a reply and its delay.
-func (s *story) reply(text string) (push.Reply, time.Duration) {
+func (s *story) reply(text string) (push.Reply, time.Duration, error) {
 	if rest, accepted, ok := strings.Cut(text, "+"); ok {
-		reply, delay := s.reply(rest)
+		reply, delay, err := s.reply(rest)
 		for _, part := range accepted {
 			reply.Accepted[part-'1'] = true
 		}
-		return reply, delay
+		return reply, delay, err
 	}
 	switch text {
 	case "ok":
-		return push.Reply{}, 0
+		return push.Reply{}, 0, nil
 	case "none", "undecided":
-		return push.Reply{Missing: true}, cmp.Or(s.policy.ReplyTimeout, 30*time.Second)
+		return push.Reply{Missing: true}, cmp.Or(s.policy.ReplyTimeout, 30*time.Second), nil
 	case "lost":
-		return push.Reply{Missing: true}, 0
+		return push.Reply{Missing: true}, 0, nil
 	case "not-reached":
-		return push.Reply{Missing: true, Failure: push.ErrNotReached}, 0
+		return push.Reply{Missing: true, Failure: push.ErrNotReached}, 0, nil
 	case "no-way-back":
-		return push.Reply{Missing: true, Failure: push.ErrNoWayBack}, 0
+		return push.Reply{Missing: true, Failure: push.ErrNoWayBack}, 0, nil
 	}
 	if why, ok := strings.CutPrefix(text, "veto:"); ok {
-		return push.Reply{Vetoed: why}, 0
+		return push.Reply{Vetoed: why}, 0, nil
 	}
 	if after, ok := strings.CutPrefix(text, "quiet-until:"); ok {
 		over, err := time.ParseDuration(after)
-		require.NoError(s.t, err)
-		return push.Reply{Vetoed: "not now", NotBefore: s.start.Add(over)}, 0
+		return push.Reply{Vetoed: "not now", NotBefore: s.start.Add(over)}, 0, err
 	}
-	typ, condition, _ := strings.Cut(text, "/")
-	return push.Reply{Type: typ, Condition: condition}, 0
+	typ, condition, ok := strings.Cut(text, "/")
+	if !ok || !slices.Contains(errorTypes, typ) || strings.Contains(text, " ") {
+		return push.Reply{}, 0, fmt.Errorf(`unknown reply %q; write "TYPE/CONDITION"`, text)
+	}
+	return push.Reply{Type: typ, Condition: condition}, 0, nil
 }
