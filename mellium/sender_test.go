@@ -368,6 +368,18 @@ func TestSenderCloseAndMessages(t *testing.T) {
 	}
 }
 
+// The client has read a message before the stream error, so its end tag
+// confirms that message.
+func TestMessageBeforeStreamErrorIsQuiet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "TCP")
+		r.deliver()
+		require.NoError(t, r.Send(stream.Conflict.TokenReader()))
+		r.say(`</stream:stream>`)
+		assert.Zero(t, r.lose())
+	})
+}
+
 // A client ignores what follows a stream error, so its end tag must not confirm
 // a later message.
 func TestMessageAfterStreamErrorRings(t *testing.T) {

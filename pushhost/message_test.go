@@ -220,3 +220,21 @@ func TestRecentMessagesAreLimited(t *testing.T) {
 		require.Empty(t, h.Sizes())
 	})
 }
+
+// The server passes the queue of a replaced session on to the new one, and adds
+// a <delay/>. The open app gets the message, and must not ring.
+func TestPassedOnWithDelay(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		m := alertOfBot("Door open")
+		old := w.phone("phone")
+		w.Message(juliet, "", m)
+		old.ToClient(m)
+		time.Sleep(10 * time.Second)
+		s := w.login("phone")
+		old.Close()
+		s.ToClient(withChild(m, serverDelay))
+		s.FromClient(ack(1))
+		time.Sleep(time.Hour)
+		w.want()
+	})
+}

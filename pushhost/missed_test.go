@@ -435,8 +435,30 @@ func TestIDOfAnAcknowledgedResult(t *testing.T) {
 		s.ToClient(result("", "a", m))
 		s.ToClient(result(room, "b", m))
 		s.ToClient(withDetails(result("", "c", m)))
-		s.FromClient(ack(3))
-		require.Equal(w, []string{"a", room + "#b", "c"}, raised[push.Acknowledged](w)[0].IDs)
+		s.ToClient(withChild(archivedInRoom("d", "Hi"), // of the room's history
+			`<delay xmlns="urn:xmpp:delay" from="`+room+`" stamp="1999-01-01T00:00:00Z"/>`))
+		s.FromClient(ack(4))
+		require.Equal(w, []string{"a", room + "#b", "c", room + "#d"},
+			raised[push.Acknowledged](w)[0].IDs)
+	})
+}
+
+// The phone's session misses a bot's answer. A marker that follows the draft is
+// no further draft, so the answer still alerts.
+func TestMissedAnswerAfterMarker(t *testing.T) {
+	const (
+		replace = `<replace xmlns="urn:xmpp:message-correct:0" id="p"/>`
+		noStore = `<no-store xmlns="urn:xmpp:hints"/>`
+	)
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		draft := withChild(alertOfBot("It"), replace+noStore)
+		w.Message(juliet, "", draft)
+		w.Message(juliet, "", el(`<message from="romeo@example.net/a">`+
+			`<displayed xmlns="urn:xmpp:chat-markers:0" id="1"/>%s</message>`, noStore))
+		w.Message(juliet, "a1", withChild(alertOfBot("It rains"), replace))
+		s.Close()
+		w.want("phone")
 	})
 }
 

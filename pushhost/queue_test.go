@@ -534,3 +534,38 @@ func TestParsedOfOtherNodeNeedsNoEvent(t *testing.T) {
 		w.wantReports()
 	})
 }
+
+// The client resumes before the server has noticed the loss of its connection.
+// Its time for the acknowledgement begins again.
+func TestResumptionGivesNewTime(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		w.chat("1", s)
+		time.Sleep(20 * time.Second)
+		s.Resumed(0)
+		time.Sleep(20 * time.Second)
+		w.want()
+		time.Sleep(10 * time.Second)
+		w.want("phone")
+	})
+}
+
+// The end of an old call, which the client fetches from its archive, is not
+// pressing. So it does not take the place of the end of a call that rings.
+func TestOldCallEndIsNotPressing(t *testing.T) {
+	end := func(id string) pushhost.XML {
+		return el(`<message type="chat" from="romeo@example.net/a" id="e%s">`+
+			`<retract xmlns="urn:xmpp:jingle-message:0" id="%[1]s"/></message>`, id)
+	}
+	inCluster(t, func(w *world) {
+		s := w.login("phone")
+		current := pushhost.XML(pushhost.AddStanzaID(end("2"), juliet, "new"))
+		w.Message(juliet, "new", current)
+		s.ToClient(current)
+		// The server's own parser describes the message inside the result.
+		isEnd := func(st *push.Stanza) { st.Content = push.ContentCallEnd }
+		s.ToClient(parsed{tokens(result("", "old", end("1"))), isEnd})
+		time.Sleep(2 * time.Second)
+		require.Equal(w, []string{"new"}, w.delayedIDs())
+	})
+}

@@ -74,6 +74,18 @@ func TestRemovalInSpellingOfPushEnable(t *testing.T) {
 	})
 }
 
+func TestDecisionHasRemovalsOfBothSpellings(t *testing.T) {
+	const given = "Juliet@example.com"
+	withoutStrict(t, func(w *world) {
+		for _, account := range []string{given, juliet} {
+			w.Raise(push.PushEnable{Session: push.SessionID{Account: account}, Key: removedKey})
+		}
+		d, err := w.Handle(w.Context(), push.AccountRemoved{Account: given})
+		require.NoError(w, err)
+		require.Len(w, d.Changes, 2)
+	})
+}
+
 func TestRemovalIsRepeatedForEachSpelling(t *testing.T) {
 	given := push.AccountRemoved{Account: "Juliet@example.com"}
 	for _, refused := range []push.Event{given, push.AccountRemoved{Account: juliet}} {

@@ -743,6 +743,30 @@ func TestOccupantNamesMIX(t *testing.T) {
 	}
 }
 
+// A message of MIX is for all clients, unless it is addressed to one of them
+// and the user has joined the room.
+func TestMIXReachesAllClients(t *testing.T) {
+	for name, c := range map[string]struct {
+		to        string
+		hasJoined bool
+	}{
+		"to the account, while the desk has joined": {to: juliet, hasJoined: true},
+		"to the desk, which has not joined":         {to: juliet + "/desk"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(w *world) {
+				phone, desk := w.login("phone"), w.login("desk")
+				if c.hasJoined {
+					join(desk, "Jul")
+				}
+				w.Message(juliet, "", el(`<message type="groupchat" from="%s/123" to="%s">`+
+					`%s<mix xmlns="urn:xmpp:mix:core:1"/></message>`, room, c.to, bodyHi))
+				require.Contains(w, raised[push.RoomMessage](w)[0].Joined, phone.ID().ID)
+			})
+		})
+	}
+}
+
 type noStrangers struct{}
 
 func (noStrangers) Contact(context.Context, string, string) (bool, error) { return true, nil }

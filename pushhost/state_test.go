@@ -124,6 +124,18 @@ func TestStoredID(t *testing.T) {
 	})
 }
 
+// The state is older than the queue, and has a message's ID for the number of a
+// subscription request. With that ID, the request would count as notified.
+func TestRestoredRequestTakesNoOtherID(t *testing.T) {
+	const id = "~#s0#4#14hf8ut"
+	inCluster(t, func(w *world) {
+		w.continuePhone([]byte(`{"id":"s1","ids":{"1":"`+id+`"}}`), 0, el(parisRequest))
+		ids := w.takeIDs()
+		require.Len(w, ids, 1)
+		require.NotEqual(w, id, ids[0])
+	})
+}
+
 // The Engine learns of a restored queue once, and then of its acknowledgement.
 func TestRestoredQueueIsReportedOnce(t *testing.T) {
 	for state, want := range map[string][]string{
@@ -449,6 +461,8 @@ func TestObsoleteMessageInARestoredQueue(t *testing.T) {
 		"answer": {m, el(carbon, juliet, `<body>Ho</body>`)},
 		"marker": {m, el(carbon, juliet, `<displayed xmlns="urn:xmpp:chat-markers:0" id="1"/>`)},
 		"room":   {said("romeo", "1", "Hi"), said("juliet", "2", "Ho")},
+		"retraction": {m, el(`<message from="romeo@example.net/a" id="2">` +
+			`<retract xmlns="urn:xmpp:message-retract:1" id="1"/></message>`)},
 	} {
 		for first, want := range [][]string{nil, {"phone"}} {
 			t.Run(name, func(t *testing.T) {

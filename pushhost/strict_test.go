@@ -743,6 +743,19 @@ func TestStrictAllowsLastElements(t *testing.T) {
 	}
 }
 
+// The allowance for last elements is only for a session that the server has
+// closed.
+func TestStrictFindsSessionServedAfterSignOut(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.login("phone")
+		require.NoError(w, w.SignOut(w.Context(), juliet))
+		time.Sleep(10 * time.Second)
+		s.FromClient(el(`<presence/>`))
+		require.Contains(w, w.log.String(), "FromClient-signed-out")
+		s.Close()
+	})
+}
+
 func TestStrictFindsMessageNotQueued(t *testing.T) {
 	const mistake = "ToClient-disconnected"
 	asleep := func(w *world) *pushhost.Session {

@@ -358,6 +358,10 @@ func TestConfirmationNamesDevice(t *testing.T) {
 		s.pages.cfg.Authorize = anybody
 		assert.Contains(t, s.says(address), "You have switched phone off.", "after a colleague")
 
+		s.enable(juliet, push.Key{Service: appServer, Node: "third"})
+		s.post("disable", url.Values{"jid": {juliet}, "service": {appServer}, "node": {"third"}})
+		assert.Contains(t, s.says(address), "You have switched third off.", "her latest action")
+
 		s = newScene(t, Config{Pseudonyms: true}, nil)
 		address = switchOff(s)
 		assert.Regexp(t, `You have switched device-\w+ off`, s.says(address))
