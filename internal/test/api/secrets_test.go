@@ -23,8 +23,8 @@ import (
 	"github.com/xmpp-push/push/trace"
 )
 
-// TestSecrets checks the table of private data in docs/SECURITY.md. The other
-// modules test their own rows.
+// TestSecrets checks the places for private data in docs/SECURITY.md. The other
+// modules test their own places.
 func TestSecrets(t *testing.T) {
 	if testing.Short() || testenv.Race {
 		t.Skip("searches every message that is sent or logged")

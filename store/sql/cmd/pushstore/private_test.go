@@ -20,8 +20,8 @@ import (
 	"github.com/xmpp-push/push/store/sql"
 )
 
-// This file tests the rows of the table of private data in docs/SECURITY.md
-// that concern this module.
+// This file tests the places for private data in docs/SECURITY.md that
+// concern this module.
 
 // marks are the kinds of private data. In a stanza, each follows "marked-".
 var marks = []string{"account", "token", "secret", "muted", "sender", "text", "hidden", "password"}
