@@ -16,7 +16,7 @@ import (
 var (
 	googleToken, appleToken func(context.Context) (string, error)
 	sandboxToken            func(context.Context) (string, error)
-	authenticate            func(*http.Request) (account, device string, err error)
+	checkLogin              func(*http.Request) (account string, err error)
 	mux                     *http.ServeMux
 )
 
@@ -66,6 +66,10 @@ func ExampleStart() {
 		log.Fatal(err)
 	}
 	defer host.Close(context.Background())
+	authenticate := func(r *http.Request) (account, device string, err error) {
+		account, err = checkLogin(r) // a bare JID, or "" and nil for wrong credentials
+		return account, r.Header.Get("Device"), err
+	}
 	mux.Handle("/push/tokens", devices.Handler(authenticate))
 	// The server now reports its sessions and messages to host.
 }
