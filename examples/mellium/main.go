@@ -20,6 +20,11 @@
 // The first login as a component must succeed. If that stream ends later, the
 // clients stay connected, and the program logs in again.
 //
+// Clients need TLS. For a trial with -via, make a certificate of your own:
+//
+//	openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=chat.example.com \
+//		-addext subjectAltName=DNS:chat.example.com -keyout key.pem -out cert.pem
+//
 // The files remote.go and component.go set up push for both ways. In server.go,
 // the comments that begin with "Push:" mark what a server adds for push.
 //
@@ -30,7 +35,8 @@
 //   - It has no Store. After a restart, a phone is silent until its app enables
 //     push again. Only a restart changes an account, so SignOut is not needed.
 //   - It keeps offline messages only in memory, and accepts messages while it
-//     stops. A stop loses them, even if a phone has rung for them.
+//     stops. A stop loses them, even if a phone has rung for them. They get no
+//     <delay/>, so a client shows the time of its login.
 //   - It keeps no message that it has written to a client. A hanging phone
 //     rings for a message that is lost, and a logged-out phone is silent while
 //     a laptop gets the messages.
@@ -116,6 +122,9 @@ func run(ctx context.Context, o options) error {
 	if o.via != "" && o.secret == "" {
 		return errors.New("-via needs -secret")
 	}
+	if o.domain == "" || o.cert == "" || o.key == "" {
+		return errors.New("give -domain, -cert and -key; main.go says how to make a certificate")
+	}
 	domain, err := jid.Parse(o.domain)
 	if err != nil {
 		return fmt.Errorf("-domain: %w", err)
@@ -145,6 +154,7 @@ func run(ctx context.Context, o options) error {
 
 	select {
 	case <-ctx.Done():
+		log.Print("stopping; notifications get up to a minute, unless you press Ctrl-C again")
 	case err = <-s.failed:
 	}
 	closing, cancel := context.WithTimeout(context.Background(), time.Minute)

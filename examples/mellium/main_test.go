@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"encoding/xml"
 	"fmt"
 	"io"
@@ -102,6 +104,30 @@ func TestWrongArguments(t *testing.T) {
 	}
 	noSecret := options{accounts: []string{"juliet:pw"}, via: "localhost:5347"}
 	assert.ErrorContains(t, run(t.Context(), noSecret), "-via needs -secret")
+	noCertificate := options{accounts: []string{"juliet:pw"}, domain: "example.com"}
+	assert.ErrorContains(t, run(t.Context(), noCertificate), "give -domain, -cert and -key")
+}
+
+// A stop can take a minute, so the program says that it has begun.
+func TestStopIsAnnounced(t *testing.T) {
+	certificate := double.Certificate("example.com")
+	key, err := x509.MarshalPKCS8PrivateKey(certificate.PrivateKey)
+	require.NoError(t, err)
+	both := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Certificate[0]})
+	both = append(both, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
+	file := filepath.Join(t.TempDir(), "both.pem")
+	require.NoError(t, os.WriteFile(file, both, 0o600))
+
+	var out double.Log
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&out)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.NoError(t, run(ctx, options{
+		accounts: []string{"juliet:pw"}, domain: "example.com", cert: file, key: file,
+		listen: "127.0.0.1:0", s2s: "127.0.0.1:0",
+	}))
+	assert.Contains(t, out.String(), "stopping")
 }
 
 func TestHugeCertificate(t *testing.T) {
