@@ -175,8 +175,8 @@ func (t *Telemetry) traceSent(at time.Time, n *push.Notification) {
 func (t *Telemetry) traceReplied(
 	at time.Time, n *push.Notification, reply push.Reply, res push.Result, _ time.Duration,
 ) {
-	if res.Outcome == push.OutcomeAccepted {
-		t.sources.Services.Accepted(n.Service)
+	if t.cfg.Meter == nil { // otherwise countReplied has done it
+		t.sources.Services.Replied(at, n, res.Outcome)
 	}
 	f := flight{n.Account, n.Key}
 	t.mu.Lock()
@@ -186,7 +186,11 @@ func (t *Telemetry) traceReplied(
 	if span == nil {
 		return
 	}
-	span.SetAttributes(attribute.String("push.outcome", res.Outcome.String()))
+	service := t.sources.Services.Name(n.Service) // this reply may have given it a name
+	span.SetName("publish " + service)
+	span.SetAttributes(
+		attribute.String(destination, service),
+		attribute.String("push.outcome", res.Outcome.String()))
 	switch {
 	case reply.OK(), !wasSent(res):
 	case reply.Missing:

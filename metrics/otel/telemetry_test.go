@@ -197,7 +197,7 @@ func TestHandleParentSpan(t *testing.T) {
 		require.Contains(t, byName, "offline")
 		assert.Equal(t, route.SpanContext().SpanID(), byName["offline"].Parent().SpanID())
 		assert.Equal(t, byName["offline"].SpanContext().SpanID(),
-			byName["publish other"].Parent().SpanID())
+			byName["publish push.example.net"].Parent().SpanID())
 		assert.Empty(t, tel.parents)
 	})
 }
@@ -466,4 +466,36 @@ func testTracerThatHangs(t *testing.T) {
 	require.Zero(t, time.Since(began), "an event of another account waited for the Tracer")
 	close(free)
 	require.NoError(t, e.Close(t.Context()))
+}
+
+// Without a Meter, a service that is down from the start must get its name too.
+func TestSpansNameAServiceThatIsDown(t *testing.T) {
+	for limit, want := range map[int]string{0: "push.example.net", -1: "other"} {
+		synctest.Test(t, func(t *testing.T) {
+			spans := tracetest.NewSpanRecorder()
+			tracer := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans)).Tracer("test")
+			tel, err := New(Config{Tracer: tracer, MaxServices: limit})
+			require.NoError(t, err)
+			down := func(context.Context, *push.Notification) error { return push.ErrNotReached }
+			e, err := push.New(push.Config{
+				Host: "example.com", Observer: tel.Observer(), Publisher: push.PublisherFunc(down),
+			})
+			require.NoError(t, err)
+			defer e.Close(t.Context())
+			key := push.Key{Service: "push.example.net"}
+			for _, account := range []string{"a@example.com", "b@example.com", "c@example.com"} {
+				for _, ev := range []push.Event{
+					push.PushEnable{Session: push.SessionID{Account: account}, Key: key},
+					push.Offline{Account: account, Stanza: push.Stanza{Class: push.ClassImportant}},
+				} {
+					_, err := e.Handle(t.Context(), ev)
+					require.NoError(t, err)
+					synctest.Wait()
+				}
+			}
+			last := spans.Ended()[len(spans.Ended())-1]
+			assert.Equal(t, "publish "+want, last.Name())
+			assert.Contains(t, last.Attributes(), attribute.String(destination, want))
+		})
+	}
 }

@@ -26,8 +26,8 @@ type Registrations = metrics.Registrations
 // registrations, so do not add up their values.
 func (t *Telemetry) WatchRegistrations(r Registrations) { t.sources.Counts.Watch(r) }
 
-// Recorder returns the counters of a recording. A [trace.Recorder] implements
-// it.
+// Recorder returns the counters of a recording. A
+// [github.com/xmpp-push/push/trace.Recorder] implements it.
 type Recorder interface {
 	Stats() trace.RecorderStats
 }
