@@ -44,7 +44,8 @@ func (p *Payload) readPush2(r *stanzaxml.Reader) {
 	case matches == 0:
 		p.badRequest("match is missing")
 	case len(p.Wishes.Push2.Matches) == 0:
-		p.refuse(stanza.FeatureNotImplemented, "none of the matches is known")
+		p.refuse(stanza.FeatureNotImplemented, "none of the matches is known; "+
+			"the profile and the namespace of send must be features that the server announces")
 	}
 }
 
