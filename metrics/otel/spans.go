@@ -188,9 +188,8 @@ func (t *Telemetry) traceReplied(
 	}
 	service := t.sources.Services.Name(n.Service) // this reply may have given it a name
 	span.SetName("publish " + service)
-	span.SetAttributes(
-		attribute.String(destination, service),
-		attribute.String("push.outcome", res.Outcome.String()))
+	span.SetAttributes(attribute.String(destination, service))
+	span.SetAttributes(attribute.String("push.outcome", res.Outcome.String()))
 	switch {
 	case reply.OK(), !wasSent(res):
 	case reply.Missing:
