@@ -257,6 +257,14 @@ func TestUserWithoutDeviceInCluster(t *testing.T) {
 			assert.Contains(t, plain(o.lookUp(what).body), recipientsAnswer, what)
 		}
 
+		hidden := s.with(Config{History: s.History, Cluster: ownedBy("n1"), Pseudonyms: true})
+		find := func(jid string) string { return "find?q=" + hidden.pages.shown().jid(jid) }
+		assert.Contains(t, hidden.says(find("paris@example.com")), notInCluster)
+		assert.Contains(t, hidden.follow(find("romeo@example.net")), recipientsAnswer)
+
+		withoutHistory := s.with(Config{Cluster: ownedBy("n1")})
+		assert.Contains(t, withoutHistory.says("find?q=paris"), notInCluster)
+
 		s.pages.cfg.Engine = unreachable{s.Engine}
 		assert.NotContains(t, plain(o.lookUp("paris").body), recipientsAnswer)
 	})

@@ -192,16 +192,6 @@ func (h *History) spelling(address string) string {
 	return cmp.Or(known, address)
 }
 
-// hasDomain reports whether the history contains an account of a domain. h can
-// be nil.
-//
-// Limit: A further domain of the server is not recognised until one of its
-// users has had an event.
-func (h *History) hasDomain(domain string) bool {
-	isThere := func(name string) bool { return addr.Domain(name) == domain }
-	return h != nil && h.findAccount(isThere) != ""
-}
-
 // findAccount returns an account for which f returns true, or "".
 func (h *History) findAccount(f func(name string) bool) string {
 	names := h.accountNames()

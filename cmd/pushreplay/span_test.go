@@ -55,6 +55,11 @@ func TestWhyInTheFirstMinute(t *testing.T) {
 	_, out, _ := command(t, beginsLater, "-why", "juliet 14:00")
 	assert.Contains(t, out, "14:00:30 UTC  message of juliet")
 	assert.NotContains(t, out, "nothing from before")
+
+	beginsQuietly := strings.ReplaceAll(beginsLater, `"offline","user":"juliet`, `"offline","user":"a`)
+	_, out, _ = command(t, beginsQuietly, "-why", "juliet 14:00")
+	assert.Contains(t, out, "nothing from before")
+	assert.NotContains(t, out, wasQuiet)
 }
 
 // The message may have come a minute later, in the next file.
@@ -142,7 +147,7 @@ func TestLinkForTicketIsInside(t *testing.T) {
 func TestEmptyRecordingHasNoSpan(t *testing.T) {
 	for _, what := range []string{"12:00", "juliet"} {
 		_, out, stderr := command(t, "", "-why", what)
-		assert.NotRegexp(t, "0001-|0000-", out+stderr, what)
+		assert.NotRegexp(t, "0001-|0000-|was started", out+stderr, what)
 	}
 	page, text := served(t, "", "")
 	assert.Contains(t, text, "a recording without events")
