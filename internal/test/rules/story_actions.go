@@ -152,7 +152,8 @@ func (s *story) control(verb, user string, args []string, opts map[string]string
 	switch verb {
 	case "answers":
 		service := ""
-		if len(args) > 1 && !strings.Contains(args[0], ":") {
+		// Limit: In "answers none lost", the first word counts as a device.
+		if len(args) > 1 && !strings.HasPrefix(args[0], "veto:") {
 			service = args[0]
 			args = args[1:]
 		}

@@ -47,7 +47,8 @@ var errorTypes = []string{"auth", "cancel", "continue", "modify", "wait"}
 
 // reply parses a reply and its delay.
 func (s *story) reply(text string) (push.Reply, time.Duration, error) {
-	if rest, accepted, ok := strings.Cut(text, "+"); ok {
+	rest, accepted, ok := strings.Cut(text, "+")
+	if ok && strings.Trim(accepted, "12345678") == "" {
 		reply, delay, err := s.reply(rest)
 		for _, part := range accepted {
 			reply.Accepted[part-'1'] = true
@@ -74,7 +75,7 @@ func (s *story) reply(text string) (push.Reply, time.Duration, error) {
 		return push.Reply{Vetoed: "not now", NotBefore: s.start.Add(over)}, 0, err
 	}
 	typ, condition, ok := strings.Cut(text, "/")
-	if !ok || !slices.Contains(errorTypes, typ) || strings.Contains(text, " ") {
+	if !ok || !slices.Contains(errorTypes, typ) || strings.ContainsAny(text, " +") {
 		return push.Reply{}, 0, fmt.Errorf(`unknown reply %q; write "TYPE/CONDITION"`, text)
 	}
 	return push.Reply{Type: typ, Condition: condition}, 0, nil
