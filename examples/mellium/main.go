@@ -22,8 +22,8 @@
 //
 // Clients need TLS. For a trial with -via, make a certificate of your own:
 //
-//	openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=chat.example.com \
-//		-addext subjectAltName=DNS:chat.example.com -keyout key.pem -out cert.pem
+//	openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem \
+//		-subj /CN=chat.example.com -addext subjectAltName=DNS:chat.example.com
 //
 // The files remote.go and component.go set up push for both ways. In server.go,
 // the comments that begin with "Push:" mark what a server adds for push.
