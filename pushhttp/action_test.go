@@ -352,6 +352,7 @@ func TestConfirmationNamesDevice(t *testing.T) {
 		s := newScene(t, Config{}, nil)
 		address := switchOff(s)
 		assert.Contains(t, s.says(address), "You have switched phone off.")
+		assert.Contains(t, s.says(address), "other gets no more notifications", "the question")
 
 		s.pages.cfg.Authorize = func(*http.Request) (string, bool) { return "day watch", true }
 		s.post("disable", url.Values{"jid": {juliet}, "service": {appServer}, "node": {"other"}})

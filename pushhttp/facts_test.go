@@ -120,6 +120,8 @@ func TestReplayNamesNoStandIn(t *testing.T) {
 		s.pages.cfg.Engine = struct{ Engine }{s.Engine}
 		page = s.says("story?stanza=m1&jid=" + juliet)
 		assert.Contains(t, page, "The recording does not show whether")
+		assert.Contains(t, s.get("").Body.String(), "data-live", "it may be a wrapped Engine")
+		assert.NotContains(t, s.says(""), "This is a recording")
 
 		s.pages.cfg.Cluster = struct{ Cluster }{}
 		assert.False(t, s.pages.isReplay(), "a node has no Store either")
