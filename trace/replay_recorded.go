@@ -109,6 +109,10 @@ func hasRegistration(list []push.RegistrationStatus, k push.Key) bool {
 
 // recordedSent repeats a recorded publish, and compares the notification with
 // the recorded one.
+//
+// Limit: A cluster's node reports a publish only when its log has it. If
+// another message of the account is decided meanwhile, the replay counts that
+// one too, and shows a difference.
 func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	a := r.account(s.User)
 	if _, busy := a.flights[s.Key]; busy { // the line with the reply is missing
