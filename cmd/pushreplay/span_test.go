@@ -132,7 +132,7 @@ func TestServedPagesBeginWithTheFile(t *testing.T) {
 			assert.Contains(t, page+text, want, path)
 		}
 	}
-	_, text := served(t, laterFile, juliet+"&at=2026-05-01T13:00")
+	_, text := served(t, laterFile, juliet+"&at=2026-05-01T17:00")
 	assert.NotContains(t, text, "had no connection")
 }
 
