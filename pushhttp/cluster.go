@@ -137,10 +137,10 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 	case missing != "":
 		more := "The other nodes take over its users."
 		switch lead := len(st.Nodes) - len(st.Missing); {
-		case lead <= 0:
+		case lead <= 0: // the running nodes are no majority
 			more += " But they cannot if half of the NATS servers or more ran inside " +
 				"the missing nodes. Then start those nodes."
-		case lead <= 2:
+		case lead <= 2: // one stop would end their majority
 			more += " If one more node stops, the cluster accepts no more events, " +
 				"because its log needs more than half of its servers."
 		}

@@ -149,7 +149,8 @@ func (w *replayedTrace) Services() []push.ServiceStatus {
 }
 
 // serve serves the pages of a recording until the command is interrupted. It
-// first closes the files, which a server on Windows could not rename or remove.
+// closes the files once it has read them, because a server on Windows cannot
+// rename or remove an open file.
 func serve(src io.Reader, files []*os.File, o options, stderr io.Writer) error {
 	w, err := readAll(src, o, stderr)
 	if err != nil {
