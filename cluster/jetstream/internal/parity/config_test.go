@@ -368,6 +368,28 @@ func TestQuietHours(t *testing.T) {
 	})
 }
 
+// The user ends her quiet hours while VetoPublish is about to delay an alert.
+func TestQuietHoursEndDuringVeto(t *testing.T) {
+	both(t, func(w *world) {
+		var asked atomic.Bool
+		released, release := w.gate()
+		w.start(push.Config{Veto: publishVeto(func(n *push.Notification) string {
+			if !asked.Swap(true) {
+				n.NotBefore = time.Now().Add(time.Hour)
+				<-released
+			}
+			return ""
+		})})
+		w.enable(juliet)
+		w.raise(message(juliet, "m1"))
+		w.until("VetoPublish runs", asked.Load)
+		w.raise(push.ChatChanged{Account: juliet})
+		w.decided()
+		release()
+		w.awaitSent(1)
+	})
+}
+
 func TestObserver(t *testing.T) {
 	both(t, func(w *world) {
 		w.service.Reply = func(context.Context, *push.Notification) error { return errGone }

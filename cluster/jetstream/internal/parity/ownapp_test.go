@@ -125,6 +125,18 @@ func TestOwnAppGetsTokenWhileAsleep(t *testing.T) {
 	})
 }
 
+// An app without a client ID logs in, and then sends its account's first token.
+func TestOwnAppIsNamedByResource(t *testing.T) {
+	bothWithApp(t, func(w *appWorld) {
+		w.host.Open(pushhost.Client{JID: juliet + "/7f3a9c"})
+		require.NoError(w, w.host.Wait(w.limited(), juliet))
+		w.register(juliet, "/7f3a9c", "token")
+		w.raise(message(juliet, "1"))
+		w.settle()
+		assert.Empty(w, w.bodies, "the app is open")
+	})
+}
+
 func TestOwnAppWithNewDeviceID(t *testing.T) {
 	bothWithApp(t, func(w *appWorld) {
 		old := w.fallAsleep()

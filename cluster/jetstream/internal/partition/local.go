@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -208,11 +209,12 @@ func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 	return append(list, ev)
 }
 
-// announceDevice announces the connected sessions with a client ID, so that a
+// announceDevice announces the connected sessions of a device, so that a
 // PushEnable for that device can bind one of them.
-func (l *Local) announceDevice(account, client string) (list []push.Event) {
+func (l *Local) announceDevice(account, device string) (list []push.Event) {
 	for _, s := range l.sessions[account] {
-		if s.client == client && !s.hibernated {
+		status := push.SessionStatus{Client: s.client, Resource: addr.Resource(s.jid)}
+		if status.Device() == device && !s.hibernated {
 			list = append(list, s.announce(account, l.Registered(account))...)
 		}
 	}
