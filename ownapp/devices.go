@@ -32,9 +32,9 @@ var ErrInvalid = errors.New("ownapp: invalid request")
 // tokens. The app must keep it out of backups, because two devices of a user
 // would remove each other's tokens if they had the same ID.
 //
-// Pass the same ID as pushhost.Client.ID when the app opens a session.
-// Otherwise the app is notified even while it is open. [push.PushEnable] states
-// a limit for clusters.
+// The device must be the pushhost.Client.ID of the app's sessions. If they have
+// none, it must be a slash and their resource. Otherwise the app is notified
+// even while it is open. [push.PushEnable] states a limit for clusters.
 //
 // If several Hosts or processes share a Store, make the calls for an account at
 // the Host that has its sessions. The others can miss a removal for some

@@ -57,6 +57,7 @@ func ExampleStart() {
 			m.Body["gcm.message_id"] = rand.Text()
 		}
 	}
+	// Your Config keeps its Publisher if you also serve ordinary XMPP apps.
 	cfg := push.Config{Host: "example.com", Store: store, Logger: slog.Default()}
 	cfg.Policy.CarryStanzas = true
 	cfg.Policy.MaxErrors = 100

@@ -19,7 +19,9 @@ import (
 
 // An fcmMessage is a data message, for which the app shows the alert itself.
 type fcmMessage struct {
-	// FCM's discovery document of 2026-10-23 deprecates "token" for "fid".
+	// FCM's discovery document of 2026-10-23 deprecates "token" for "fid". But
+	// "token" accepts an installation ID too, while a registration token in
+	// "fid" is answered as unregistered (firebase/firebase-ios-sdk#16429).
 	Token   string     `json:"token"`
 	Android fcmAndroid `json:"android"`
 	Data    item       `json:"data"`

@@ -29,8 +29,8 @@ const (
 )
 
 // An item is a message, a call, the end of a call or a wake-up. The app gets
-// its JSON, whose fields the comment of Message.Item describes. FCM accepts
-// only strings as values, and reserves some keys, such as "from".
+// its JSON, whose fields docs/own-app.md describes. FCM accepts only strings as
+// values, and reserves some keys, such as "from".
 type item struct {
 	Kind     string `json:"kind"` // a constant above, or the token of a push.Content
 	Account  string `json:"account,omitempty"`

@@ -14,7 +14,8 @@ import (
 type Tokens struct {
 	// Service is the Service of the device's [App].
 	Service string `json:"service"`
-	// Token is the device token of FCM or APNs. Apple's tokens must be in hex.
+	// Token is the device token of APNs, in hex. For FCM, it is an installation
+	// ID or a registration token.
 	//
 	// Token is the node of the registration, so logs and the inspector show it.
 	// A user who knows it can take it from its owner, who then gets no alerts
@@ -26,7 +27,7 @@ type Tokens struct {
 	// Register removes the account's other devices with this token, but not
 	// those of other accounts. So if a phone's Token changes together with its
 	// user, it can still get the calls of the previous user. The app must end a
-	// call for another account at once.
+	// call at once if it does not have the call's account.
 	VoIP string `json:"voip,omitempty"`
 }
 
