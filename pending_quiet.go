@@ -64,7 +64,8 @@ func (a *Account) mustNotDisturb(r *registration) bool {
 	heedsOwn := !enable.IgnoresDND(r.Service)
 	return slices.ContainsFunc(a.sessions, func(s *session) bool {
 		speaksForDevice := heedsOwn && s.bound == r
-		speaksForAll := a.policy.DoNotDisturbAllDevices && !s.hibernated()
+		isOtherClient := !s.hibernated() && !s.claims(r.Key)
+		speaksForAll := a.policy.DoNotDisturbAllDevices && isOtherClient
 		return s.dnd && (speaksForDevice || speaksForAll)
 	})
 }

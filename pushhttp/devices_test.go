@@ -17,20 +17,26 @@ func TestDoNotDisturbDependsOnApp(t *testing.T) {
 	for _, c := range []struct {
 		service    string
 		allDevices bool
+		connected  bool
 		isHeld     bool
 	}{
 		{service: appServer, isHeld: true},
 		{service: "p2.siacs.eu"},
 		{service: "p2.siacs.eu", allDevices: true},
+		{service: "p2.siacs.eu", allDevices: true, connected: true},
 	} {
 		policy := push.Policy{DoNotDisturbAllDevices: c.allDevices}
 		onStage(t, push.Config{Policy: policy}, func(s *stage) {
 			id := push.SessionID{Account: juliet, ID: "s1"}
 			s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"},
 				push.PushEnable{Session: id, Key: push.Key{Service: c.service, Node: "phone"}},
-				push.SessionPresence{Session: id, DoNotDisturb: true},
-				push.HibernationStart{Session: id},
-				push.StanzaQueued{Session: id, Stanza: chat("m1", juliet)})
+				push.SessionPresence{Session: id, DoNotDisturb: true})
+			if c.connected {
+				s.raise(push.AckDelayed{Session: id, Stanzas: []push.Stanza{chat("m1", juliet)}})
+			} else {
+				s.raise(push.HibernationStart{Session: id},
+					push.StanzaQueued{Session: id, Stanza: chat("m1", juliet)})
+			}
 			time.Sleep(time.Hour)
 			page := s.says(userPage)
 			assert.Equal(t, c.isHeld, !strings.Contains(page, "alert accepted"), c)
