@@ -118,13 +118,14 @@ func runFaulty(test, subtest, fault string) (string, error) {
 }
 
 // TestStoreNamesFaults checks that a failure has the key, the field and both
-// values.
+// values, or a likely cause.
 func TestStoreNamesFaults(t *testing.T) {
 	for fault, want := range map[string]string{
 		"the client ID is not stored":      `"n1"}: Client: got "", want "client-n1"`,
 		"nil options become an empty list": `"no form"}: Options: got "a list of 0", want "nil"`,
 		"wishes are stored as JSON":        `"n2"}: Wishes.Encryption.Key: got .*, want .*a 16 byte key"`,
 		"causes are cut at 64 bytes":       `"n1"}: Health.Cause: got "\w+" .* of 64\), want "\w+" .* of 81\)`,
+		"accounts are case-insensitive":    `collation`,
 		"nodes are cut at 64 bytes":        `}: Key.Node: got "\w+" .* of 64\), want "\w+" .* of 1040\)`,
 	} {
 		out, _ := runFaulty("TestFaultyStore", faults[fault], fault)
