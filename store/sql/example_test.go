@@ -86,15 +86,15 @@ func ExampleStore_Purge() {
 }
 
 // Several nodes share a PostgreSQL database. Each one listens for changes by
-// the others.
+// the others, and has a name that stays the same after a restart.
 func ExampleStore_cluster() {
-	run := func(ctx context.Context, url string, publisher push.Publisher) error {
+	run := func(ctx context.Context, url, node string, publisher push.Publisher) error {
 		db, err := postgres.Open(url)
 		if err != nil {
 			return err
 		}
 		defer db.Close()
-		store, err := sqlstore.Open(ctx, db, sqlstore.Postgres, nil)
+		store, err := sqlstore.Open(ctx, db, sqlstore.Postgres, &sqlstore.Options{Owner: node})
 		if err != nil {
 			return err
 		}
@@ -104,6 +104,7 @@ func ExampleStore_cluster() {
 		if err != nil {
 			return err
 		}
+		defer engine.Close(context.WithoutCancel(ctx))
 		changed := func(ctx context.Context, account string) {
 			if account == "" {
 				_ = engine.RefreshAll(ctx)

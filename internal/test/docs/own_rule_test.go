@@ -40,7 +40,7 @@ func explain(t *testing.T) *push.Observer {
 		}
 	}
 	logDecision := func(_ uint64, at time.Time, ev push.Event, d *push.Decision, _ time.Duration) {
-		if d.Reason != push.ReasonNone {
+		if d.Reason != push.ReasonNone || d.Detail != "" {
 			t.Logf("%s of %s: %v %s", ev.Name(), d.Account, d.Reason, d.Detail)
 		}
 		for _, v := range d.Verdicts {
@@ -56,7 +56,7 @@ func explain(t *testing.T) *push.Observer {
 func TestScenarios(t *testing.T) {
 	phone := push.SessionID{Account: "juliet@example.com", ID: "c2s-17"}
 	login := []push.Event{
-		push.SessionOpen{Session: phone},
+		push.SessionOpen{Session: phone, JID: "juliet@example.com/phone"},
 		push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: "phone"}},
 	}
 	logout := push.SessionClose{Session: phone}
