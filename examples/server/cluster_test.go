@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -60,6 +61,54 @@ func TestSlixmppResumesOnOtherNode(t *testing.T) {
 	args := append(command[1:],
 		port(first.clients), port(third.components), "demo", "demo", port(second.clients))
 	runProgram(t, command[0], args...)
+}
+
+// The push service connects to each node in turn, so its replies also arrive on
+// nodes that do not own the account. After an error, the owner must repeat the
+// publish. Push 2.0 has errors that are messages.
+func TestErrorReachesOwner(t *testing.T) {
+	testenv.Long(t)
+	testenv.Slow(t)
+	t.Parallel()
+	c := &demoCluster{program: buildServer(t)}
+	t.Cleanup(c.stop)
+	require.NoError(t, c.start(t.Context(), 3))
+	dial := func(addr string) net.Conn {
+		conn, err := net.Dial("tcp", addr)
+		require.NoError(t, err)
+		return conn
+	}
+	connect := func(user string) *peer.Client {
+		l := peer.Login{User: user, Password: "demo", Domain: "localhost", Resource: "phone"}
+		client, err := peer.Connect(dial(c.nodes[0].clients), l)
+		require.NoError(t, err)
+		return client
+	}
+	juliet, romeo := connect("juliet"), connect("romeo")
+	defer romeo.Close()
+	(&world{t: t}).enable2(juliet, "archived-with-body")
+	juliet.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	for _, node := range c.nodes {
+		svc, err := peer.ConnectService(dial(node.components), pushDomain, "demo")
+		require.NoError(t, err)
+		// The nodes learn within a second where the service is. Romeo writes
+		// until a publish has found it.
+		var publish *element.Element
+		for publish == nil {
+			_, err = romeo.Chat("juliet@localhost", "Hello")
+			require.NoError(t, err)
+			soon, stop := context.WithTimeout(ctx, 3*time.Second)
+			publish, _ = svc.Message(soon)
+			stop()
+			require.NoError(t, ctx.Err())
+		}
+		require.NoError(t, svc.Send(element.Error(publish, "wait", "resource-constraint")))
+		_, err = svc.Message(ctx)
+		require.NoError(t, err, "no repetition after an error on %s", node.name)
+		svc.Close()
+	}
 }
 
 // move passes the session of Juliet's client to another server, as the nodes of

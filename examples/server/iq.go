@@ -99,18 +99,14 @@ func (a *account) answerOthers(iq *element.Element) []*element.Element {
 
 // answer handles a stanza to the server, and returns the reply or nil.
 func (s *Server) answer(st *element.Element) *element.Element {
-	if st.Name.Local == "message" && st.Get("type") == "error" {
-		s.push.reply(st) // Push 2.0
-	}
-	if st.Name.Local != "iq" {
-		return nil
-	}
 	payload := st.First()
 	switch typ := st.Get("type"); {
 	case typ == "result" || typ == "error":
-		if !s.cluster.returnReply(st) {
-			s.push.reply(st)
+		if !s.push.reply(st) {
+			s.cluster.shareReply(st)
 		}
+		return nil
+	case st.Name.Local != "iq":
 		return nil
 	case payload == nil:
 		return element.Error(st, "modify", "bad-request")
