@@ -11,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
+	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests the hints of Config.Strict.
@@ -368,5 +369,40 @@ func TestHintOfGreeting(t *testing.T) {
 		{"another server's room", "", reports(room, 0, greetingOf(room, phone))},
 		{"history", "", reports(own, 0, withChild(greetingOf(own, phone), serverDelay))},
 		{"the subject", "", reports(own, 0, subject)},
+	})
+}
+
+func TestHintOfMissingInfo(t *testing.T) {
+	text := fromRomeo(1, "<body>Hi</body>")
+	with := func(info push.ChatInfo) pushhost.Element {
+		return parsed{tokens(text), func(st *push.Stanza) { st.Info = &info }}
+	}
+	notifying := func(when wishes.NotifyWhen) pushhost.Element {
+		return with(push.ChatInfo{Settings: []wishes.ChatSetting{{Notify: when}}})
+	}
+	muted := notifying(wishes.NotifyNever)
+	reports := func(message, delivered pushhost.Element) func(w *world) {
+		return func(w *world) {
+			s := w.login("phone")
+			s.Disconnected()
+			w.Message(juliet, "", message)
+			s.ToClient(delivered)
+		}
+	}
+	playForHints(t, []strictStory{
+		{"a muted chat", "ToClient-Info", reports(muted, text)},
+		{"a stranger", "ToClient-Info", reports(with(push.ChatInfo{Contact: push.FactNo}), text)},
+		{"the copy has Info too", "", reports(muted, muted)},
+		{"neither has Info", "", reports(text, text)},
+		{"the Info silences nothing", "", reports(notifying(wishes.NotifyAlways), text)},
+		{"the mute has ended", "", func(w *world) {
+			s := w.login("phone")
+			s.Disconnected()
+			w.Message(juliet, "", muted)
+			s.ToClient(muted)
+			next := fromRomeo(2, "<body>Hi</body>")
+			w.Message(juliet, "", next)
+			s.ToClient(next)
+		}},
 	})
 }
