@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -46,6 +46,24 @@ func TestBackup(t *testing.T) {
 	got := awaitSent(t, svc, 2)
 	assert.Equal(t, 1, got.Count)
 	assert.Equal(t, "s", got.Options[0].Values[0])
+}
+
+// TestBackupInOwnNATS adds the user for backups to the README's configuration.
+func TestBackupInOwnNATS(t *testing.T) {
+	t.Parallel()
+	b := newBackup(t)
+	withUser := "users = [" + commands(t, "README.md", "## Backups", 2)
+	nodesUser := nats.UserInfo("push", "s3cret")
+	srv := configured(t, "users = [", withUser)
+	n := join(t, dial(t, srv, nodesUser), "a", acceptAll)
+	handle(t, n, enable(juliet))
+	b.runAs("backup", "s3cret2", srv.ClientURL(), b.save)
+
+	srv = configured(t, "users = [", withUser)
+	b.runAs("backup", "s3cret2", srv.ClientURL(), b.restore)
+	svc := new(double.Publisher)
+	handle(t, join(t, dial(t, srv, nodesUser), "a", svc), message("m1"))
+	awaitSent(t, svc, 1)
 }
 
 // The owner shortens the log after the backup has copied the snapshots. No
@@ -121,11 +139,9 @@ func newBackup(t *testing.T) *backup {
 	if _, err := exec.LookPath("nats"); err != nil {
 		testenv.Missing(t, "no nats: go install github.com/nats-io/natscli/nats@latest")
 	}
-	dir := t.TempDir()
-	require.NoError(t, os.Mkdir(filepath.Join(dir, "backup"), 0o700))
 	return &backup{
 		t:       t,
-		dir:     dir,
+		dir:     t.TempDir(),
 		save:    commands(t, "README.md", "## Backups", 0),
 		restore: commands(t, "README.md", "## Backups", 1),
 	}
@@ -134,12 +150,18 @@ func newBackup(t *testing.T) *backup {
 // run runs commands against a listeningNATS.
 func (b *backup) run(srv *embedded.Server, commands string) {
 	b.t.Helper()
+	b.runAs("push", "s3cret", srv.URL(), commands)
+}
+
+// runAs runs commands as a user of the NATS server at url.
+func (b *backup) runAs(user, password, url, commands string) {
+	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), 2*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "sh", "-c", commands)
 	cmd.Dir = b.dir
-	cmd.Env = append(os.Environ(), "HOME="+b.dir, "NATS_URL="+srv.URL(),
-		"NATS_USER=push", "NATS_PASSWORD=s3cret", "NATS_TIMEOUT=1m")
+	cmd.Env = append(os.Environ(), "HOME="+b.dir, "NATS_URL="+url,
+		"NATS_USER="+user, "NATS_PASSWORD="+password, "NATS_TIMEOUT=1m")
 	out, err := cmd.CombinedOutput()
 	require.NoError(b.t, err, "%s", out)
 }
