@@ -1,7 +1,7 @@
 // Package probe gives other packages of this repository access to unexported
-// parts of the packages push, pushhost and pushhttp. An exported method would
-// become API that has to stay, and a file export_test.go serves only the tests
-// of its own folder.
+// parts of the packages push, pushhost, pushhttp and trace. An exported method
+// would become API that has to stay, and a file export_test.go serves only the
+// tests of its own folder.
 //
 // Package push imports probe, so probe cannot import push. That is why some
 // functions are variables, with arguments of type any.
@@ -93,9 +93,23 @@ var StandIn func(notification any) string
 // for. Package push sets this variable.
 var Waited func(notification any) *waitfor.Cause
 
+// SetSessionsBefore lets a cluster's node add a *[]push.SessionStatus to a
+// *push.Decision. These are the sessions that the node has taken over with the
+// account. Package push sets this variable.
+var SetSessionsBefore func(decision, sessions any)
+
+// SessionsBefore returns the pointer that SetSessionsBefore has added, or a nil
+// pointer of that type. Package push sets this variable.
+var SessionsBefore func(decision any) any
+
 // InRoom reports whether a session of a *push.Account is known to be in a room.
 // Package push sets this variable.
 var InRoom func(account any, session string) bool
+
+// ShowRecorded makes a *trace.Replay report the recorded verdicts and publishes
+// of all accounts. It still counts the differences. Package trace sets this
+// variable.
+var ShowRecorded func(replay any)
 
 // SplitQuestion separates the time from a text for the inspector's field "Look
 // up". The time is in the zone of now unless the text names one, and it is zero

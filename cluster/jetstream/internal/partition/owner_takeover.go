@@ -217,17 +217,15 @@ func (o *Owner) applyEntries(entries []entry, wasShown func(*entry) bool) {
 	var advised, moved []push.SessionID
 	for i := range entries {
 		e := &entries[i]
+		before := *out
 		if e.batch == nil {
 			o.state.Record(e.seq, e.by, e.rec, out)
-			continue
+		} else {
+			o.lastShown = max(o.lastShown, e.seq)
+			o.state.Batch(e.seq, e.at, e.batch, out)
 		}
-		o.lastShown = max(o.lastShown, e.seq)
-		before := *out
-		o.state.Batch(e.seq, e.at, e.batch, out)
-		if wasShown(e) {
-			for k := len(before.Decided); k < len(out.Decided); k++ {
-				out.Decided[k].Shown = true
-			}
+		if e.batch == nil || wasShown(e) { // the writer of a record has shown its results
+			o.state.markShown(out.Decided[len(before.Decided):])
 			continue
 		}
 		for _, a := range out.Advice[len(before.Advice):] {
@@ -240,6 +238,18 @@ func (o *Owner) applyEntries(entries []entry, wasShown func(*entry) bool) {
 	out.Advice = lastOf(out.Advice, advised, func(a Advice) push.SessionID { return a.Session })
 	out.Moved = lastOf(out.Moved, moved, func(m Moved) push.SessionID { return m.Session })
 	out.Moved = slices.DeleteFunc(out.Moved, o.state.hasReturned)
+}
+
+// markShown records that a former owner has shown the given Decisions. This
+// owner skips them, so the next Decision about each account needs Read.
+func (s *State) markShown(list []Decided) {
+	for i := range list {
+		d := &list[i]
+		d.Shown = true
+		if a := s.accounts[d.Decision.Account]; a != nil {
+			a.shown = false
+		}
+	}
 }
 
 // hasReturned reports whether a session that has moved is on its former node

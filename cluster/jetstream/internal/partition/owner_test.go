@@ -392,6 +392,12 @@ func TestNewOwnerShowsMissedDecisions(t *testing.T) {
 			batch(3, at(time.Second), push.HibernationStart{Session: id}),
 			records(4, at(time.Second), nodeA, Release{After: 2}),
 		}, time.Second, []string{"hibernation-start"}, 1},
+		"released after it has closed the sessions of a dead node": {[]Message{
+			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...),
+			records(3, at(8*time.Second), nodeA,
+				Down{When{After: 2, Now: at(8 * time.Second)}, Origin{"c", 1}, at(0)},
+				Release{After: 2}),
+		}, time.Second, nil, 0},
 		"released by an older version": {[]Message{
 			records(1, at(0), nodeA, Claim{}), batch(2, at(0), start...),
 			records(3, at(time.Second), nodeA, Release{}),
@@ -432,6 +438,7 @@ func TestNewOwnerShowsMissedDecisions(t *testing.T) {
 			var shown []string
 			for _, d := range w.shown[0].Decided {
 				if !d.Shown {
+					assert.Equal(t, shown == nil, d.Read != nil, "only the first one needs Read")
 					shown = append(shown, d.Event.Name())
 				}
 			}

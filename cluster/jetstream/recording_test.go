@@ -1,0 +1,64 @@
+package jetstream
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/trace"
+)
+
+// A node takes over the accounts of connected phones. A replay of its recording
+// must compare all of them, and find no difference.
+func TestRecordingAfterTakeover(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	const users = 24
+	conn := newNATS(t)
+	a := join(t, conn, "a", acceptAll)
+	secret := []push.Field{{Var: "secret", Values: []string{"s3cret"}}}
+	for i := range users {
+		s := push.SessionID{Account: userAccount(i), ID: "s1"}
+		handle(t, a, push.SessionOpen{Session: s, JID: s.Account + "/phone"})
+		handle(t, a, push.PushEnable{Session: s, Key: phone, Options: secret})
+	}
+
+	dir := t.TempDir()
+	recorder, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
+	require.NoError(t, err)
+	b := join(t, conn, "b", acceptAll, func(c *Config) { c.Push.Observer = recorder.Observer() })
+	require.Eventually(t, func() bool {
+		st := b.Status()
+		return len(st.Nodes) == 2 && st.Sum().Owned == st.Share(st.Node)
+	}, time.Minute, 10*time.Millisecond)
+	for i := range users {
+		handle(t, a, messageTo(userAccount(i), "m1"))
+		// The node waits for this Decision, which follows that of the message.
+		tablet := enable(userAccount(i))
+		tablet.Node = "tablet"
+		handle(t, a, tablet)
+	}
+	require.NoError(t, closeWithin(t, b, time.Minute))
+	require.NoError(t, recorder.Close())
+
+	names, err := filepath.Glob(filepath.Join(dir, "push-*"))
+	require.NoError(t, err)
+	require.Len(t, names, 1)
+	recording, err := os.ReadFile(names[0])
+	require.NoError(t, err)
+	assert.Contains(t, string(recording), push.ReasonLive.String())
+	assert.NotContains(t, string(recording), "s3cret")
+	replay := trace.NewReplay(func(l *trace.Line) {
+		assert.NotEqual(t, "difference", l.Kind, l.Text)
+	})
+	require.ErrorIs(t, replay.Run(trace.NewReader(bytes.NewReader(recording))), io.EOF)
+	assert.Zero(t, replay.Incomparable())
+}
