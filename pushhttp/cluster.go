@@ -171,6 +171,19 @@ func clusterTroubles(st *cluster.Status) (all []trouble) {
 	return all
 }
 
+// clusterOutage returns the cluster's worst problem while it refuses this
+// node's events. The messages of that time are on no user's page.
+func (p *Handler) clusterOutage() []trouble {
+	if p.cfg.Cluster == nil {
+		return nil
+	}
+	st := p.cfg.Cluster.Status()
+	if st.Refusing.IsZero() {
+		return nil
+	}
+	return clusterTroubles(&st)[:1]
+}
+
 // clusterView describes the cluster. Config.Cluster must be set.
 func (p *Handler) clusterView() *clusterView {
 	st := p.cfg.Cluster.Status()

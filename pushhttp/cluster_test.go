@@ -345,3 +345,28 @@ func TestNodeWithoutMajority(t *testing.T) {
 		}
 	})
 }
+
+// Two of three nodes are down, so no phone rings.
+func TestUserPageInOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		st := cluster.Status{Node: "b", Nodes: []string{"b"}, Missing: []string{"a", "c"}}
+		s := newScene(t, Config{Cluster: statusFunc(func() cluster.Status { return st })}, nil)
+		s.enable(juliet, phone)
+		assert.NotContains(t, s.says(userPage), "refused")
+		st.Refusing = time.Now()
+		assert.Contains(t, s.says(userPage), "The cluster has refused")
+	})
+}
+
+// The overview shortens long names, but a link with a sentence is no name.
+func TestLinkAboutNodeIsNotShortened(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		gone := &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+		s := newScene(t, Config{Cluster: ownedBy("n1")}, failWith(gone))
+		for _, account := range []string{juliet, "nurse@example.com"} {
+			s.enable(account, phone)
+			s.storeOffline("m1", account, time.Second)
+		}
+		assert.Contains(t, s.says(""), "2 devices are disabled there now at this node")
+	})
+}

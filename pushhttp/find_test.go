@@ -83,6 +83,43 @@ func TestLinksToSenders(t *testing.T) {
 	}
 }
 
+// After a restart, the link to a sender finds nothing. The search field must
+// then have the sender, as it has any other text that was not found.
+func TestStaleLinkFillsSearchField(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{}, nil)
+		page := s.get(pageURL("find", "sender", "romeo@example.net")).Body.String()
+		assert.Contains(t, page, `value="romeo@example.net"`)
+	})
+}
+
+// A message between two local users has the sender's ID in both archives.
+func TestFindRecipientsCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const nurse = "nurse@example.com"
+		s := newScene(t, Config{}, nil)
+		s.enable(juliet, phone)
+		archive := func(account, id, from, to, messageID string) {
+			st := chat(id, to)
+			st.From = from + "/desk"
+			st.MessageID = messageID
+			s.raise(push.ArchiveAdded{Account: account, Stanza: st})
+		}
+		archive(juliet, "in-1", nurse, juliet, "local")
+		archive(nurse, "out-1", nurse, juliet, "local")
+		// Some clients number their messages, so two senders can use one ID.
+		archive(juliet, "in-2", "paris@example.org", juliet, "seventh")
+		archive(nurse, "out-2", nurse, "romeo@example.net", "seventh")
+		for asked, want := range map[string]string{
+			"local":   pageURL("story", "jid", juliet, "stanza", "in-1"),
+			"out-1":   pageURL("story", "jid", nurse, "stanza", "out-1"),
+			"seventh": pageURL("story", "jid", nurse, "stanza", "out-2"),
+		} {
+			assert.Equal(t, want, s.get(pageURL("find", "q", asked)).Header().Get("Location"), asked)
+		}
+	})
+}
+
 // TestFindTime checks that the search accepts a time in common notations, and
 // marks the entry of that time.
 func TestFindTime(t *testing.T) {

@@ -216,11 +216,11 @@ func TestWebPush(t *testing.T) {
 		Setting: permissions.PermissionSettingGranted,
 	})
 	s.do(goTo(url))
-	key := eval[string](s, fmt.Sprintf(`PushManager.prototype.subscribe = async function (options) {
+	subscribe := fmt.Sprintf(`PushManager.prototype.subscribe = async function (options) {
 		window.subscribedWith = options.applicationServerKey;
 		return { toJSON: () => ({ endpoint: %q, keys: { p256dh: %q, auth: %q } }) };
-	}; ''`, v.URL+"/for/juliet", d.Public(), d.Auth()))
-	assert.Empty(t, key)
+	}; ''`, v.URL+"/for/juliet", d.Public(), d.Auth())
+	s.run(subscribe)
 	s.do(chromedp.SendKeys(chromedp.CSS("[name=user]"), "juliet"),
 		chromedp.SendKeys(chromedp.CSS("[name=password]"), "balcony"+kb.Enter),
 		ready("#notify:enabled"), click("#notify"))
@@ -248,10 +248,13 @@ func TestWebPush(t *testing.T) {
 	s.do(goTo(url))
 	s.see("It is the east")
 
-	// After the login, the text also arrives from offline storage.
+	// At the login, the page registers again. The text then also arrives from
+	// offline storage.
+	s.run(subscribe)
 	s.do(chromedp.SendKeys(chromedp.CSS("[name=user]"), "juliet"),
 		chromedp.SendKeys(chromedp.CSS("[name=password]"), "balcony"+kb.Enter),
 		ready("#notify:enabled"))
+	s.see("You will be notified")
 	promised[bool](s, writeAs+`('romeo', 'orchard', 'juliet@localhost', 'Arise')`)
 	s.see("Arise")
 	assert.Equal(t, 1, strings.Count(s.text(), "It is the east"))

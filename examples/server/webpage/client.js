@@ -245,7 +245,10 @@ $('login').onsubmit = async event => {
     $('notify').disabled = !('serviceWorker' in navigator && 'PushManager' in window);
     say('Logged in.');
     const worker = await navigator.serviceWorker?.getRegistration();
-    if (worker && Notification.permission === 'granted') await client.notify(worker);
+    if (worker && Notification.permission === 'granted') {
+      await client.notify(worker);
+      say('Logged in. You will be notified of messages while this page is closed.');
+    }
   } catch (e) { say(e.message); }
 };
 
