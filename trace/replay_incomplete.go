@@ -15,8 +15,8 @@ import (
 // A recording also lacks the notifications from before its first line, and what
 // the server has read from its Keeper after a restart. Without them, the replay
 // would show an accepted notification as waiting. So it excludes such an
-// account from the comparison, and reports its publishes and repeated stanzas
-// as they were recorded.
+// account from the comparison, and reports its verdicts and publishes as they
+// were recorded.
 
 // beginWithoutConfig starts a trace without a config line, or one whose first
 // lines are missing.
@@ -145,32 +145,77 @@ func (a *account) markComplete(k push.Key) {
 	a.complete[k] = true
 }
 
+// maxStanzaIDs limits account.stanzas. By default, a server remembers no more
+// stanzas than that for a device (Policy.Remember).
+const maxStanzaIDs = 1024
+
+// addStanzas adds the stanzas of ev to a.stanzas. It reports whether one of
+// them is new there, so that the server may know it from before the recording.
+func (a *account) addStanzas(ev push.Event) bool {
+	if len(a.stanzas) >= maxStanzaIDs {
+		return false
+	}
+	if a.stanzas == nil {
+		a.stanzas = make(map[string]bool)
+	}
+	known := len(a.stanzas)
+	for _, st := range Stanzas(ev) {
+		a.stanzas[st.ID] = true
+	}
+	return len(a.stanzas) > known
+}
+
+// beganBefore reports whether the publish began before the last events of n. A
+// cluster's node reports a publish only when its log has it, and can decide
+// further events meanwhile.
+func (s *Sent) beganBefore(n *push.Notification) bool {
+	count := len(s.Events)
+	return 0 < count && count < len(n.Events) && slices.Equal(s.Events, n.Events[:count])
+}
+
 // copyTo gives n the recorded class and numbers.
 func (s *Sent) copyTo(n *push.Notification) {
 	n.Account = s.User
 	n.Key = s.Key
 	n.Count = s.Count
 	n.Try = s.Try
+	n.Events = s.Events
 	_ = n.Class.UnmarshalText([]byte(s.Class)) // a later version can have other classes
 }
 
-// adoptRepeats corrects each verdict of d that notifies although the recorded
-// server has skipped its stanzas as repeats. It adds them to a.repeats.
-func (a *account) adoptRepeats(d *push.Decision, recorded *Recorded) {
-	for i := range d.Verdicts {
-		v := &d.Verdicts[i]
-		isRepeat := func(was RecordedVerdict) bool {
-			return was.Key == v.Key && was.Reason == push.ReasonSeen.String()
+// adoptVerdicts replaces the verdicts of d by the recorded ones. It adds the
+// stanzas that notify only in the replay to a.repeats.
+func (a *account) adoptVerdicts(d *push.Decision, recorded *Recorded) {
+	var reason push.Reason
+	var verdicts []push.Verdict
+	for _, was := range recorded.Verdicts {
+		v := push.Verdict{
+			Key: was.Key, Notify: was.Notify, Detail: was.Detail,
+			Stanzas: was.Stanzas, Count: was.Count,
 		}
-		if !v.Notify || !slices.ContainsFunc(recorded.Verdicts, isRepeat) {
-			continue
+		_ = v.Class.UnmarshalText([]byte(was.Class))
+		_ = v.Rule.UnmarshalText([]byte(was.Rule))
+		err := v.Reason.UnmarshalText([]byte(was.Reason))
+		if err != nil || v.Reason.Notifies() != (v.Notify && v.Service != "") {
+			return // the line is damaged, or has a token of a later version
 		}
-		if a.repeats == nil {
-			a.repeats = make(map[push.Key]int)
+		if v.Service == "" {
+			reason = v.Reason
+		} else {
+			verdicts = append(verdicts, v)
 		}
-		a.repeats[v.Key] += v.Count
-		*v = push.Verdict{Key: v.Key, Class: v.Class, Rule: push.RuleOnce, Reason: push.ReasonSeen}
 	}
+	if a.repeats == nil {
+		a.repeats = make(map[push.Key]int)
+	}
+	for _, v := range d.Verdicts {
+		a.repeats[v.Key] += v.Count
+	}
+	for _, v := range verdicts {
+		a.repeats[v.Key] = max(a.repeats[v.Key]-v.Count, 0)
+	}
+	d.Reason = reason
+	d.Verdicts = verdicts
 }
 
 // hasOnlyRepeats reports whether nothing in the recording shows that the

@@ -110,9 +110,9 @@ func hasRegistration(list []push.RegistrationStatus, k push.Key) bool {
 // recordedSent repeats a recorded publish, and compares the notification with
 // the recorded one.
 //
-// Limit: A cluster's node reports a publish only when its log has it. If
-// another message of the account is decided meanwhile, the replay counts that
-// one too, and shows a difference.
+// Limit: A cluster's node reports a publish only when its log has it. If other
+// events of the account are decided meanwhile, the replay can show a false
+// difference. beganBefore recognises only the usual case, a further message.
 func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	a := r.account(s.User)
 	if _, busy := a.flights[s.Key]; busy { // the line with the reply is missing
@@ -131,14 +131,15 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 		const text = "nothing to send, recorded was a publish"
 		r.outputDifference(a, differenceAt(now, s.Key, "publish", text))
 	} else if n.Class.String() != s.Class || n.Count != s.Count || n.Try != s.Try {
-		if a.mayHavePending(s.Key) && (s.Count > n.Count || s.Try > n.Try) {
+		isOlder := a.mayHavePending(s.Key) && (s.Count > n.Count || s.Try > n.Try)
+		if isOlder || s.beganBefore(&n) {
 			r.excludeAccount(a)
 		}
 		text := fmt.Sprintf("%s of %d, try %d; recorded was %s of %d, try %d",
 			n.Class, n.Count, n.Try, s.Class, s.Count, s.Try)
 		r.outputDifference(a, differenceAt(now, s.Key, "publish", text))
 	}
-	if a.excluded {
+	if a.excluded || r.showsRecorded {
 		s.copyTo(&n)
 		delete(a.repeats, s.Key)
 	} else if !ok {
@@ -192,20 +193,25 @@ func (a *account) addTooOld(e *push.Effects, now time.Time) {
 }
 
 // compareDecision returns how r.decision differs from the recorded one, or "".
-// It corrects r.decision if the account cannot be compared.
+// It corrects r.decision if the recorded verdicts are to be reported.
 func (r *Replay) compareDecision(a *account, rec *Record) string {
+	var mayBeOlder bool
+	if a.startUnknown {
+		mayBeOlder = a.addStanzas(rec.Event)
+	}
 	text := rec.Decided.difference(RecordedOf(&r.decision))
-	if text == "" {
+	// A failure of the Store is no difference, but the replay lacks it.
+	if text == "" && !rec.Decided.isOnly(push.ReasonStore) {
 		return ""
 	}
 	for _, v := range rec.Decided.Verdicts {
 		// The stanza may have notified the device before the recording began.
-		if v.Reason == push.ReasonSeen.String() && a.mayHavePending(v.Key) {
+		if v.Reason == push.ReasonSeen.String() && (mayBeOlder || a.mayHavePending(v.Key)) {
 			r.excludeAccount(a)
 		}
 	}
-	if a.excluded && r.replies == recordedPublishes {
-		a.adoptRepeats(&r.decision, rec.Decided)
+	if (a.excluded || r.showsRecorded) && r.replies == recordedPublishes {
+		a.adoptVerdicts(&r.decision, rec.Decided)
 	}
 	return text
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 	"github.com/xmpp-push/push/pushhttp"
@@ -43,8 +43,10 @@ type replayedTrace struct {
 	// If differences is empty and not nil, the pages say that all decisions are
 	// the same as the recorded ones.
 	differences []pushhttp.Difference
-	firstTime   time.Time // time of the first event
 	lastTime    time.Time // time of the last event
+	// earliest and latest enclose all events. Times go back after a restart if
+	// the clock was set, or if the files are those of several Engines.
+	earliest, latest time.Time
 }
 
 // readAll replays a trace into a History. It uses the recorded policy with the
@@ -64,6 +66,8 @@ func readAll(src io.Reader, o options, stderr io.Writer) (*replayedTrace, error)
 	w.replay.Observe(w.history.Observer())
 	if len(o.policy) > 0 {
 		w.replay.Try(o.policy.apply)
+	} else {
+		probe.ShowRecorded(w.replay)
 	}
 	read := trace.NewReader(src)
 	err := eachRecord(read, o.progress, func(rec *trace.Record) error {
@@ -71,8 +75,11 @@ func readAll(src io.Reader, o options, stderr io.Writer) (*replayedTrace, error)
 			w.differences = []pushhttp.Difference{}
 		}
 		if rec.Config == nil {
-			w.firstTime = cmp.Or(w.firstTime, rec.Time())
 			w.lastTime = rec.Time()
+			w.earliest = deadline.Earlier(w.earliest, w.lastTime)
+			if w.lastTime.After(w.latest) {
+				w.latest = w.lastTime
+			}
 		} else {
 			w.host = rec.Config.Host
 		}
@@ -88,7 +95,7 @@ func readAll(src io.Reader, o options, stderr io.Writer) (*replayedTrace, error)
 		warnf(stderr, "with -policy, the decisions differ in %s", words.Plural(n, "place"))
 	} else if n > 0 {
 		warnf(stderr, "this version makes a different decision than recorded in %s; "+
-			"the pages show the decisions of this version "+
+			"the recorded decisions and publishes are shown "+
 			"(pushreplay -trouble lists the differences); a restart can cause them too",
 			words.Plural(n, "place"))
 	} else if w.replay.Incomparable() > 0 {
@@ -110,7 +117,7 @@ func (w *replayedTrace) Handle(context.Context, push.Event) (push.Decision, erro
 func (w *replayedTrace) Host() string { return w.host }
 
 // Recorded tells the pages which time the trace covers.
-func (w *replayedTrace) Recorded() (first, last time.Time) { return w.firstTime, w.lastTime }
+func (w *replayedTrace) Recorded() (first, last time.Time) { return w.earliest, w.latest }
 
 func (w *replayedTrace) Inspect(_ context.Context, account string) (push.AccountStatus, error) {
 	w.mu.Lock()
@@ -220,7 +227,7 @@ func (w *replayedTrace) resolveTime(question string, zone *time.Location, stderr
 	}
 	format := func(t time.Time) string { return t.In(zone).Format(fullTime) }
 	warnf(stderr, "the time means %s; the recording is from %s to %s",
-		format(at), format(w.firstTime), format(w.lastTime))
+		format(at), format(w.earliest), format(w.latest))
 	return what + " " + at.UTC().Format(time.RFC3339Nano)
 }
 

@@ -63,3 +63,10 @@ func TestPagesEndWithTrace(t *testing.T) {
 	// Later, the notifications of one of these devices get no answer.
 	assert.Regexp(t, "^Nobody is waiting, but 2 devices get errors", p.Summary)
 }
+
+// The pages refuse a link to all addresses, such as http://[::]:8080/.
+func TestServeWithoutHost(t *testing.T) {
+	o := options{format: "text", serve: ":8080"}
+	require.NoError(t, o.prepare())
+	assert.Equal(t, "localhost:8080", o.serve)
+}

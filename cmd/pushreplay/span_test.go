@@ -154,3 +154,15 @@ func TestEmptyRecordingHasNoSpan(t *testing.T) {
 	assert.NotContains(t, text, "well since")
 	assert.NotContains(t, page, "data-live")
 }
+
+// The server's clock was set back before a restart.
+func TestSpanEnclosesAllEvents(t *testing.T) {
+	at := time.Date(2026, 5, 1, 13, 0, 0, 0, time.UTC).UnixMilli()
+	restarted := fmt.Sprintf(`{"type":"config","host":"example.com","started":%d}
+{"at":%[1]d,"type":"ping","user":"anna@example.com"}
+`, at)
+	_, out, stderr := command(t, laterFile+restarted, "-why", "juliet 2026-05-01 14:00")
+	assert.Contains(t, out, "14:00:00 UTC  message of juliet")
+	assert.NotContains(t, out, "nothing from")
+	assert.Contains(t, stderr, "from 2026-05-01 13:00:00 UTC to 2026-05-01 16:00:00 UTC")
+}
