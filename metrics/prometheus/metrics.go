@@ -58,19 +58,19 @@ type Metrics struct {
 	sources table.Sources
 	descs   map[string]*prometheus.Desc // of the metrics of sources, by name
 
-	events    *prometheus.CounterVec
-	decisions *prometheus.CounterVec
-	publishes *prometheus.CounterVec
-	replies   *prometheus.CounterVec
-	took      *prometheus.HistogramVec
-	deciding  prometheus.Observer
-	latency   *prometheus.HistogramVec
-	stored    *prometheus.HistogramVec
-	unstored  *prometheus.CounterVec
-	changes   *prometheus.CounterVec
-	drops     *prometheus.CounterVec
-	collected []prometheus.Collector
-	invalid   *prometheus.Desc // set if Config.Namespace is invalid; Register then refuses m
+	events       *prometheus.CounterVec
+	decisions    *prometheus.CounterVec
+	publishes    *prometheus.CounterVec
+	replies      *prometheus.CounterVec
+	replyTime    *prometheus.HistogramVec
+	decisionTime prometheus.Observer
+	deliveryTime *prometheus.HistogramVec
+	storeTime    *prometheus.HistogramVec
+	storeErrors  *prometheus.CounterVec
+	changes      *prometheus.CounterVec
+	drops        *prometheus.CounterVec
+	collected    []prometheus.Collector
+	invalid      *prometheus.Desc // set if Config.Namespace is invalid; Register then refuses m
 
 	// byEvent and byVerdict cache counters, because the Engine waits while its
 	// Observer looks them up.
@@ -134,11 +134,11 @@ func (m *Metrics) createMetrics(namespace string) {
 	m.replies = counter(table.Replies)
 	m.changes = counter(table.Changes)
 	m.drops = counter(table.Drops)
-	m.unstored = counter(table.StoreErrors)
-	m.took = histogram(table.ReplyTime)
-	m.deciding = histogram(table.DecisionTime).WithLabelValues()
-	m.latency = histogram(table.DeliveryTime)
-	m.stored = histogram(table.StoreTime)
+	m.storeErrors = counter(table.StoreErrors)
+	m.replyTime = histogram(table.ReplyTime)
+	m.decisionTime = histogram(table.DecisionTime).WithLabelValues()
+	m.deliveryTime = histogram(table.DeliveryTime)
+	m.storeTime = histogram(table.StoreTime)
 	for _, d := range table.All() {
 		name := prometheus.BuildFQName(namespace, "", d.Prometheus)
 		m.descs[d.Prometheus] = prometheus.NewDesc(name, d.Help, d.Labels, nil)
@@ -162,7 +162,7 @@ func (m *Metrics) createSeries() {
 	}
 	m.createReplySeries(metrics.Other)
 	for _, call := range metrics.Calls {
-		m.unstored.WithLabelValues(call)
+		m.storeErrors.WithLabelValues(call)
 	}
 }
 
@@ -201,22 +201,22 @@ func (m *Metrics) countDecided(
 		c.Inc()
 	}
 	if took > 0 {
-		m.deciding.Observe(took.Seconds())
+		m.decisionTime.Observe(took.Seconds())
 	}
 	m.byVerdict.Each(d, prometheus.Counter.Inc)
-	m.effects(&d.Effects)
+	m.countEffects(&d.Effects)
 	m.sources.Waits.Decided(at, d)
 }
 
 func (m *Metrics) countStored(_ string, _ time.Time, call string, took time.Duration, err error) {
-	m.stored.WithLabelValues(call).Observe(took.Seconds())
+	m.storeTime.WithLabelValues(call).Observe(took.Seconds())
 	if err != nil && !errors.Is(err, push.ErrNotRegistered) {
-		m.unstored.WithLabelValues(call).Inc()
+		m.storeErrors.WithLabelValues(call).Inc()
 	}
 }
 
 func (m *Metrics) countAffected(account string, _ time.Time, e *push.Effects) {
-	m.effects(e)
+	m.countEffects(e)
 	m.sources.Waits.Affected(account, e)
 }
 
@@ -234,10 +234,10 @@ func (m *Metrics) countReplied(
 	name := m.sources.Services.Name(n.Service)
 	m.replies.WithLabelValues(name, res.Outcome.String()).Inc()
 	if !reply.Missing && reply.Vetoed == "" && reply.NotBefore.IsZero() {
-		m.took.WithLabelValues(name).Observe(took.Seconds())
+		m.replyTime.WithLabelValues(name).Observe(took.Seconds())
 	}
 	if late, ok := m.sources.Waits.Replied(at, n, res); ok {
-		m.latency.WithLabelValues(name, n.Class.String()).Observe(late.Seconds())
+		m.deliveryTime.WithLabelValues(name, n.Class.String()).Observe(late.Seconds())
 	}
 }
 
@@ -252,7 +252,7 @@ func (m *Metrics) verdictCounter(
 	return m.decisions.WithLabelValues(label, rule.String(), reason.String())
 }
 
-func (m *Metrics) effects(e *push.Effects) {
+func (m *Metrics) countEffects(e *push.Effects) {
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		m.changes.WithLabelValues(c.Kind.String(), c.Reason.String()).Inc()
