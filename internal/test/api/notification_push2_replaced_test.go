@@ -68,6 +68,43 @@ func TestPush2AppReturns(t *testing.T) {
 	}
 }
 
+// TestPush2ReturnedAppMissesEndedCall lets a page reload while the publish of a
+// call awaits its reply. The caller hangs up, and then that publish fails. The
+// browser must be told of a missed call, and must not ring.
+func TestPush2ReturnedAppMissesEndedCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		later := make(chan Class, 10)
+		start := time.Now()
+		publish := func(_ context.Context, n *Notification) error {
+			if time.Since(start) < time.Second {
+				time.Sleep(3 * time.Second)
+				return &ReplyError{Type: "wait", Condition: "resource-constraint"}
+			}
+			later <- n.Class
+			return nil
+		}
+		e, err := New(Config{Host: "example.com", Publisher: PublisherFunc(publish)})
+		require.NoError(t, err)
+		defer e.Close(t.Context())
+		fromCaller := func(action string) {
+			st := carriedOf(t, `<message from="romeo@example.net/a" type="chat"><`+action+
+				` xmlns="urn:xmpp:jingle-message:0" id="c"/></message>`, "").Stanza
+			st.ID = action
+			handle(t, e, ArchiveAdded{Account: juliet, Stanza: st})
+		}
+
+		visitWithNewKeys(t, e, "a")
+		fromCaller("propose")
+		time.Sleep(time.Second)
+		visitWithNewKeys(t, e, "b")
+		fromCaller("retract")
+		time.Sleep(time.Hour)
+		require.Len(t, later, 2)
+		assert.Equal(t, ClassPlain, <-later, "the end of the call")
+		assert.Equal(t, ClassImportant, <-later, "the missed call")
+	})
+}
+
 // visitWithNewKeys logs an app in, enables Push 2.0, and logs the app out.
 func visitWithNewKeys(t *testing.T, e *Engine, resource string) *wishes.WebPush {
 	keys := newWebKeys(t).webPush()
