@@ -41,7 +41,7 @@ func (p *plan) chooseProtocols(d dice) {
 	}
 	if d.oneIn(3) {
 		tr := trouble{
-			what: pick(d, services...), how: pick(d, "is not found", "is unreachable"),
+			what: pick(d, services...), how: pick(d, isNotFound, isUnreachable),
 			lasts: pick(d, time.Minute, 10*time.Minute), users: p.lively + p.crowd,
 		}
 		if tr.users < 10 {
@@ -50,7 +50,7 @@ func (p *plan) chooseProtocols(d dice) {
 		p.addTrouble(tr, d.IntN(steps))
 	}
 	if d.oneIn(2) {
-		p.addTrouble(trouble{what: "phone", how: "gets a new secret"}, d.IntN(steps))
+		p.addTrouble(trouble{what: thePhone, how: getsNewSecret}, d.IntN(steps))
 	}
 }
 
@@ -58,9 +58,9 @@ func (d *device) usesPush2() bool { return d.protocol == push2 || d.protocol == 
 
 func (d *device) key() push.Key {
 	if d.usesPush2() {
-		return push.Key{Service: d.service, Node: push.Push2Node + d.name}
+		return push.Key{Service: string(d.service), Node: push.Push2Node + d.name}
 	}
-	return push.Key{Service: d.service, Node: d.name}
+	return push.Key{Service: string(d.service), Node: d.name}
 }
 
 // deviceName returns the name of the device that n is for. With Push 2.0, the
@@ -133,7 +133,7 @@ func (u *user) renewSecret() {
 	if c.session != nil {
 		u.end(c)
 	}
-	slow := trouble{what: d.service, how: "is slow", delay: 1500 * time.Millisecond}
+	slow := trouble{what: d.service, how: isSlow, delay: 1500 * time.Millisecond}
 	slow.users = u.number + 1
 	u.ongoing = append(u.ongoing, &ongoing{slow, u.now() + time.Second})
 	u.chat()

@@ -1,0 +1,124 @@
+package simulation
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
+)
+
+// This file contains the push services. They record each publish, for the
+// oracle.
+
+var (
+	services = []part{"push1.example.net", "push2.example.net"}
+	// replies contains the errors with which a push service can answer.
+	replies = map[fault]error{
+		isBusy:   &push.ReplyError{Type: "wait", Condition: "resource-constraint"},
+		refuses:  &push.ReplyError{Type: "auth", Condition: "forbidden"},
+		isFaulty: &push.ReplyError{Type: "cancel", Condition: "internal-server-error"},
+		saysGone: &push.ReplyError{Type: "cancel", Condition: "gone"},
+	}
+	// bounces contains the errors with which the own server answers if it
+	// cannot reach a push service.
+	bounces = map[fault]error{
+		isNotFound:    &push.ReplyError{Type: "cancel", Condition: "remote-server-not-found"},
+		isUnreachable: &push.ReplyError{Type: "wait", Condition: "remote-server-timeout"},
+	}
+)
+
+// Publish sends a notification to a push service, which answers within 50
+// milliseconds if it works.
+func (p *process) Publish(ctx context.Context, n *push.Notification) (err error) {
+	p.lock()
+	defer p.unlock()
+	if !p.isCalled("Publish") {
+		return errEnded
+	}
+	d := p.byJID[n.Account].device(deviceName(n))
+	d.note(d.user, "%s gets a publish: %v, try %d, since %v",
+		d.name, n.Class, n.Try, n.Since.Sub(p.began))
+	d.checkPublish(n)
+	tr := p.troubleOf(d.service, d.user)
+	l, slots := p.line(d.service), p.slots/2
+	isIgnored := tr != nil && tr.how == timesOut && tr.users+p.lively <= p.slots
+	if isIgnored {
+		l, slots = d.ignoredLine(), 1
+	} else if d.silentLine().full.overlap(p.now()-slowStart, p.now()) {
+		slots = 1
+	}
+	defer p.occupy(l, slots, forever)()
+	defer p.occupy(d.callLine(), min(2*p.slots, 64), forever)()
+	pub := &publish{span: span{p.now(), forever}, class: n.Class, process: p}
+	pub.arrives = tr == nil || tr.how == isSlow
+	d.publishes = append(d.publishes, pub)
+	err = double.ErrDown // if it panics
+	defer func() { d.published(pub, n, err, isIgnored) }()
+	if tr != nil {
+		pub.hangs = tr.how == hangs
+		p.missedReply = p.missedReply || replies[tr.how] == nil
+		err = p.suffer(ctx, tr)
+	} else {
+		err = p.wait(ctx, 50*time.Millisecond)
+	}
+	if err == nil && d.hasOldSecret(n) {
+		d.note(d.user, "%s's old secret is refused", d.name)
+		return errOldSecret
+	}
+	return err
+}
+
+// published records the end of a publish, and the pause that may follow it.
+func (d *device) published(pub *publish, n *push.Notification, err error, isIgnored bool) {
+	now := d.now()
+	pub.to = now
+	d.inFlight.add(pub.from, now)
+	d.activeAt = now
+	pub.canceled = errors.Is(err, context.Canceled)
+	pub.accepted = pub.canceled && pub.arrives
+	reply, isReply := errors.AsType[*push.ReplyError](err)
+	isAnswered := isReply && !strings.HasPrefix(reply.Condition, "remote-server-")
+	// The pause for a push service that "has stopped replying" (docs/limits.md)
+	// begins at the deadline, and not only when a hanging Publisher returns.
+	if missed := pub.from + replyTimeout; pub.hangs && missed < now {
+		d.silentLine().full.add(missed, missed+servicePause)
+	}
+	switch {
+	case pub.process.ended:
+		return
+	case err == nil:
+		pub.accepted = true
+		pub.mayRepeat = n.Class == push.ClassUrgent && time.Since(n.Since) >= time.Minute
+		if !pub.mayRepeat { // otherwise the reply has counted as missing
+			d.failingSince = 0
+			return
+		}
+	case err == errOldSecret: // the publish must be repeated with the new one
+	case d.usesPush2() && isAnswered && reply.Type != "wait":
+		d.rejected(pub)
+	case err == replies[saysGone]:
+		d.unregister()
+	case isIgnored:
+		d.ignoredLine().full.add(now, now+servicePause)
+	case !isAnswered:
+		d.silentLine().full.add(now, now+servicePause)
+	}
+	d.failingSince = cmp.Or(d.failingSince, pub.from)
+	pub.blames = isAnswered && reply.Type != "wait"
+	pub.backoff = d.backoff.add(now, now+min(max((now-d.failingSince)/4, 5*time.Minute), time.Hour))
+}
+
+// callLine returns the line of the device's push service for phone calls.
+func (d *device) callLine() *line { return d.line(d.service + " for calls") }
+
+// silentLine returns a line that is full while the device's push service is
+// paused, because it has stopped replying.
+func (d *device) silentLine() *line { return d.line(d.service + " is silent") }
+
+// ignoredLine returns the line of the devices that the device's push service
+// ignores, while it answers for others.
+func (d *device) ignoredLine() *line { return d.line(d.service + " ignores") }
