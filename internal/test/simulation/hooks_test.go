@@ -55,15 +55,8 @@ func (p *process) callHook(ctx context.Context, name, account string) error {
 			u.excuseSlowStart(call)
 		}
 	}
-	if hook == hookVetoStanza && (tr.how != isSlow || tr.delay > hookTurn) {
-		u.vetoFailed.add(p.now(), max(tr.until, p.now()+tr.delay))
-		if tr.delay > 0 || tr.how == hangs || tr.how == timesOut {
-			p.lateVetoes++
-		}
-	}
-	full := p.line(hook).current
-	if hook == hookVetoStanza && full != nil && p.lateVetoes > hookSlots {
-		p.vetoSkipped = append(p.vetoSkipped, full)
+	if hook == hookVetoStanza {
+		p.excuseTroubledVeto(u, tr)
 	}
 	return p.suffer(ctx, tr)
 }

@@ -32,7 +32,8 @@ type process struct {
 	// hasAck is set when a client has acknowledged stanzas, and missedReply when
 	// a push service has not replied to a publish at once.
 	hasAck, missedReply bool
-	// See keptFailed.
+	// keptCalls counts the calls of Kept that were in trouble, and keptSince is
+	// when the first began.
 	keptCalls int
 	keptSince time.Duration
 }

@@ -44,12 +44,10 @@ func (p *process) Publish(ctx context.Context, n *push.Notification) (err error)
 		d.name, n.Class, n.Try, n.Since.Sub(p.began))
 	d.checkPublish(n)
 	tr := p.troubleOf(d.service, d.user)
-	l, slots := p.line(d.service), p.slots/2
+	l, slots := p.line(d.service), d.serviceSlots()
 	isIgnored := tr != nil && tr.how == timesOut && tr.users+p.lively <= p.slots
 	if isIgnored {
 		l, slots = d.ignoredLine(), 1
-	} else if d.silentLine().full.overlap(p.now()-slowStart, p.now()) {
-		slots = 1
 	}
 	defer p.occupy(l, slots, forever)()
 	defer p.occupy(d.callLine(), min(2*p.slots, 64), forever)()
@@ -82,34 +80,30 @@ func (d *device) published(pub *publish, n *push.Notification, err error, isIgno
 	pub.accepted = pub.canceled && pub.arrives
 	reply, isReply := errors.AsType[*push.ReplyError](err)
 	isAnswered := isReply && !strings.HasPrefix(reply.Condition, "remote-server-")
-	// The pause for a push service that "has stopped replying" (docs/limits.md)
-	// begins at the deadline, and not only when a hanging Publisher returns.
-	if missed := pub.from + replyTimeout; pub.hangs && missed < now {
-		d.silentLine().full.add(missed, missed+servicePause)
-	}
+	d.excuseHangingPublisher(pub)
 	switch {
 	case pub.process.ended:
 		return
 	case err == nil:
 		pub.accepted = true
-		pub.mayRepeat = n.Class == push.ClassUrgent && time.Since(n.Since) >= time.Minute
+		pub.excuseLateReply(n)
 		if !pub.mayRepeat { // otherwise the reply has counted as missing
 			d.failingSince = 0
 			return
 		}
 	case err == errOldSecret: // the publish must be repeated with the new one
 	case d.usesPush2() && isAnswered && reply.Type != "wait":
-		d.rejected(pub)
+		d.excuseRejected(pub)
 	case err == replies[saysGone]:
 		d.unregister()
 	case isIgnored:
-		d.ignoredLine().full.add(now, now+servicePause)
+		d.ignoredLine().excuseMissingReply(now)
 	case !isAnswered:
-		d.silentLine().full.add(now, now+servicePause)
+		d.silentLine().excuseMissingReply(now)
 	}
 	d.failingSince = cmp.Or(d.failingSince, pub.from)
 	pub.blames = isAnswered && reply.Type != "wait"
-	pub.backoff = d.backoff.add(now, now+min(max((now-d.failingSince)/4, 5*time.Minute), time.Hour))
+	d.excuseBackoff(pub)
 }
 
 // callLine returns the line of the device's push service for phone calls.

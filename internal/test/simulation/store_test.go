@@ -1,8 +1,8 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -62,14 +62,10 @@ func (p *process) callStore(ctx context.Context, name, account string) (err erro
 	}
 	switch {
 	case err != nil:
-	case method == storeKept && p.keptCalls > 0:
-		// The restored notifications wait for a read, which is no polling.
-		for _, u := range p.users {
-			u.activeAt = p.now()
-		}
-	case method == storeUpdate && slices.ContainsFunc(u.devices, (*device).isDeleted):
-		// ErrNotRegistered makes the Engine read again, which is no polling.
-		u.activeAt = p.now()
+	case method == storeKept:
+		p.excuseReadsAfterKept()
+	case method == storeUpdate:
+		u.excuseReadAfterUpdate()
 	case method == storeRemove:
 		u.removing = false
 	case hadSession && (method == storeList || method == storeEnable):
@@ -84,11 +80,8 @@ const maxWriters = 100
 
 // query waits for a healthy database. For Kept, u is nil.
 func (p *process) query(ctx context.Context, method part, u *user) error {
-	hasHung := func(call *span) bool {
-		return call.to-call.from >= storeTurn && p.now()-call.to < storeTurn
-	}
 	isWrite := method == storeUpdate || method == storeKeep
-	if isWrite && !slices.ContainsFunc(u.storeCalls, hasHung) {
+	if isWrite && !u.mayWriteWithoutSlot() {
 		p.writes++
 		defer func() { p.writes-- }()
 		if p.writes > maxWriters {
@@ -117,13 +110,7 @@ func (p *process) sufferInStore(ctx context.Context, tr *ongoing, method part,
 		defer func() { p.keptFailed(span{call.from, p.now()}) }()
 	} else {
 		call = u.storeCalls.begin(p.now())
-		turn := storeTurn
-		if method != storeList {
-			// The account can get a slot for a read, which then waits for this
-			// call. See storeSlots in engine_store.go.
-			turn += storeTurn
-		}
-		defer p.occupy(p.line(theStore), storeSlots, turn)()
+		defer p.occupy(p.line(theStore), storeSlots, longestTurn(method))()
 	}
 	if method == storeEnable {
 		u.slowEnables = append(u.slowEnables, call)
@@ -131,17 +118,17 @@ func (p *process) sufferInStore(ctx context.Context, tr *ongoing, method part,
 	err = double.ErrDown // if it panics
 	defer func() {
 		call.to = p.now()
-		if err != nil {
-			call.to += storeRetry
-		}
-		if u != nil && u.wasFlooded {
-			// The Engine may have refused events of the flood. See "the Store
-			// is slow or fails" under "Delays" in docs/limits.md.
-			call.to += repairEvery
-		}
+		excuseStorePause(call, u, err)
 		if err != nil && method == storeList {
 			u.listFailedAt = p.now()
 		}
 	}()
 	return p.suffer(ctx, tr)
+}
+
+// keptFailed is called after a call of Kept that was in trouble.
+func (p *process) keptFailed(call span) {
+	p.keptCalls++
+	p.keptSince = cmp.Or(p.keptSince, call.from)
+	p.excuseSlowKeeper(call)
 }
