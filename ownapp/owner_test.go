@@ -2,8 +2,10 @@ package ownapp
 
 import (
 	"context"
+	"log/slog"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -85,6 +87,32 @@ func TestTooManyHoldersSilenceNobody(t *testing.T) {
 		w.receive(romeo, textHi)
 		w.one(time.Second)
 	}, withHolders(juliet, tybalt))
+}
+
+// A node is an Engine of another type than *push.Engine, as in a cluster.
+type node struct{ *push.Engine }
+
+func TestClusterWithHoldersNeedsNoStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{t: t, vendors: &standIns{respond: acceptAll}}
+		s := newSetup(w.vendors, &w.store)
+		s.cfg.Store = nil
+		s.cfg.Logger = slog.New(slog.NewTextHandler(&w.log, nil))
+		join := func(cfg push.Config) (node, error) {
+			engine, err := push.New(cfg)
+			return node{engine}, err
+		}
+		var err error
+		w.host, _, w.devices, err = Start(s.own, s.cfg, join)
+		require.NoError(t, err)
+		defer w.host.Close(t.Context())
+
+		tokens := Tokens{Service: serviceAPNs, Token: iPhoneToken}
+		require.NoError(t, w.devices.Register(t.Context(), juliet, "phone", tokens))
+		w.receive(romeo, textHi)
+		w.expect(time.Second, "aa01 text romeo@example.net")
+		assert.NotContains(t, w.log.String(), "level=ERROR")
+	})
 }
 
 // A breakingStore calls fail instead of List while isBroken is set.

@@ -106,3 +106,19 @@ func TestBurstIsCheckedAfterTimeouts(t *testing.T) {
 		t.Run(name, func(t *testing.T) { withUsersInMemory(t, sold+c.timeouts, test) })
 	}
 }
+
+// A Store that fails at once costs no connections, so the checks go on.
+func TestTokenIsCheckedAfterQuickFailures(t *testing.T) {
+	const failures = stallTimeouts + 1
+	withUsersInMemory(t, failures+1, func(t *testing.T, w *world, _ *stallingStore) {
+		w.registerElsewhere(tybalt, numberedTokens(0).Token)
+		w.store.listFails.Store(true)
+		for i := range failures {
+			w.writeToUsers(1+i, 1, "second")
+			w.one(100 * time.Millisecond)
+		}
+		w.store.listFails.Store(false)
+		w.writeToUsers(0, 1, "second")
+		w.expect(time.Second)
+	})
+}
