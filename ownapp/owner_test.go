@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -158,6 +159,23 @@ func TestBrokenStoreDelaysAlertOnlyBriefly(t *testing.T) {
 	}
 }
 
+func TestOtherServiceCostsNoRead(t *testing.T) {
+	var router double.Publisher
+	store := &breakingStore{fail: func(context.Context) error {
+		t.Error("the Store was read")
+		return errDown
+	}}
+	inWorld(t, func(t *testing.T, w *world) {
+		w.host.Open(pushhost.Client{JID: juliet + "/laptop"}) // keeps her in memory
+		require.True(t, w.canEnable(otherService))
+		store.isBroken.Store(true)
+		defer store.isBroken.Store(false)
+		w.receive(romeo, textHi)
+		w.expect(time.Second)
+		assert.Len(t, router.Published(), 1)
+	}, store.wrap, func(s *setup) { s.cfg.Publisher = &router })
+}
+
 // A lateVetoer uses all its time, and then sets the badge.
 type lateVetoer struct{ vetoer }
 
@@ -243,6 +261,17 @@ func TestNextUserWithAnotherServiceGetsNothing(t *testing.T) {
 		w.receive(romeo, textHi)
 		w.expect(time.Minute, "aa01 text romeo@example.net")
 	}, withUpdatedApp, tooMany)
+}
+
+func TestSameTokenInAnotherProjectStays(t *testing.T) {
+	inAnotherProject := func(s *setup) {
+		s.own.FCM[1].URL = "https://fcm.invalid/v1/projects/other/messages:send"
+	}
+	with(t, tablet, func(t *testing.T, w *world) {
+		tokens := Tokens{Service: serviceUpdated, Token: tabletToken}
+		require.NoError(t, w.devices.Register(t.Context(), "paris@example.com", "tablet", tokens))
+		assert.Equal(t, []string{tabletToken}, w.tokensOf(juliet))
+	}, withUpdatedApp, inAnotherProject)
 }
 
 func TestOverlappingServicesLeaveTokenWithLastUser(t *testing.T) {
