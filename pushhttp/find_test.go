@@ -110,7 +110,11 @@ func TestFindRecipientsCopy(t *testing.T) {
 		// Some clients number their messages, so two senders can use one ID.
 		archive(juliet, "in-2", "paris@example.org", juliet, "seventh")
 		archive(nurse, "out-2", nurse, "romeo@example.net", "seventh")
+		// They also use an ID again, for another recipient.
+		archive(juliet, "in-3", nurse, juliet, "eighth")
+		archive(nurse, "out-3", nurse, "romeo@example.net", "eighth")
 		for asked, want := range map[string]string{
+			"eighth":  pageURL("story", "jid", nurse, "stanza", "out-3"),
 			"local":   pageURL("story", "jid", juliet, "stanza", "in-1"),
 			"out-1":   pageURL("story", "jid", nurse, "stanza", "out-1"),
 			"seventh": pageURL("story", "jid", nurse, "stanza", "out-2"),
