@@ -165,10 +165,16 @@ func (a *account) addStanzas(ev push.Event) bool {
 	return len(a.stanzas) > known
 }
 
-// beganBefore reports whether the publish began before the last events of n. A
-// cluster's node reports a publish only when its log has it, and can decide
-// further events meanwhile.
-func (s *Sent) beganBefore(n *push.Notification) bool {
+// maxLogDelay is how long a cluster's log usually takes at most for a publish.
+const maxLogDelay = time.Second
+
+// beganBefore reports whether the publish began before the last events of n,
+// the last of which has the given age. A cluster's node reports a publish only
+// when its log has it, and can decide further events meanwhile.
+func (s *Sent) beganBefore(n *push.Notification, age time.Duration) bool {
+	if age > maxLogDelay {
+		return false
+	}
 	count := len(s.Events)
 	return 0 < count && count < len(n.Events) && slices.Equal(s.Events, n.Events[:count])
 }

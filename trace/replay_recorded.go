@@ -22,6 +22,9 @@ func (r *Replay) followRecording(rec *Record, now time.Time) {
 	switch {
 	case rec.Event != nil:
 		if a, difference := r.decide(rec, now); a != nil {
+			if rec.Decided != nil && rec.Decided.notified() > 0 {
+				a.notifiedAt = now
+			}
 			a.queueDue(now, &r.decision.Effects)
 			r.reportDecision(a, rec, difference)
 		}
@@ -132,7 +135,7 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 		r.outputDifference(a, differenceAt(now, s.Key, "publish", text))
 	} else if n.Class.String() != s.Class || n.Count != s.Count || n.Try != s.Try {
 		isOlder := a.mayHavePending(s.Key) && (s.Count > n.Count || s.Try > n.Try)
-		if isOlder || s.beganBefore(&n) {
+		if isOlder || s.beganBefore(&n, now.Sub(a.notifiedAt)) {
 			r.excludeAccount(a)
 		}
 		text := fmt.Sprintf("%s of %d, try %d; recorded was %s of %d, try %d",

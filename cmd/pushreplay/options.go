@@ -94,9 +94,6 @@ func (o *options) prepare() error {
 		return fmt.Errorf("-user: %w", err)
 	}
 	o.user = addr.Bare(user)
-	if strings.HasPrefix(o.serve, ":") { // the pages refuse other machines anyway
-		o.serve = "localhost" + o.serve
-	}
 	return nil
 }
 

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
@@ -90,7 +91,7 @@ func readAll(src io.Reader, o options, stderr io.Writer) (*replayedTrace, error)
 	}
 	w.replay.Finish()
 	reportMissing(read, stderr)
-	reportIncomparable(w.replay, stderr)
+	reportIncomparable(w.replay, o, stderr)
 	if n := w.replay.Differences(); n > 0 && len(o.policy) > 0 {
 		warnf(stderr, "with -policy, the decisions differ in %s", words.Plural(n, "place"))
 	} else if n > 0 {
@@ -170,7 +171,7 @@ func serve(src io.Reader, files []*os.File, o options, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stderr, "http://%s/   until interrupted\n", l.Addr())
+	fmt.Fprintf(stderr, "http://%s/   until interrupted\n", hostOf(l.Addr().(*net.TCPAddr)))
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	s := &http.Server{Handler: w.pages, ReadHeaderTimeout: 10 * time.Second}
@@ -179,6 +180,15 @@ func serve(src io.Reader, files []*os.File, o options, stderr io.Writer) error {
 		return err
 	}
 	return nil
+}
+
+// hostOf returns the host and port for a link to a listener. The pages refuse a
+// link to all addresses, such as http://[::]:8080/.
+func hostOf(a *net.TCPAddr) string {
+	if a.IP.IsUnspecified() {
+		return fmt.Sprint("localhost:", a.Port)
+	}
+	return a.String()
 }
 
 // explainQuery implements the flag -why. It explains what happened to a
@@ -204,6 +214,9 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 	}
 	if u, err := url.Parse(at); err == nil && u.Path == "story" { // the page of one message
 		all := w.history.Explain(u.Query().Get("stanza"))
+		if o.user != "" && len(all) > 0 && addr.Bare(all[0].From) == o.user {
+			o.user = all[0].Account // a message's ID has led to the recipient's copy
+		}
 		return printExplanations(all, o, stdout, stderr), nil
 	}
 	if p.Error != "" {

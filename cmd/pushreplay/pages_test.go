@@ -2,6 +2,7 @@ package main
 
 import (
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -66,7 +67,6 @@ func TestPagesEndWithTrace(t *testing.T) {
 
 // The pages refuse a link to all addresses, such as http://[::]:8080/.
 func TestServeWithoutHost(t *testing.T) {
-	o := options{format: "text", serve: ":8080"}
-	require.NoError(t, o.prepare())
-	assert.Equal(t, "localhost:8080", o.serve)
+	assert.Equal(t, "localhost:8080", hostOf(&net.TCPAddr{IP: net.IPv6unspecified, Port: 8080}))
+	assert.Equal(t, "[::1]:8080", hostOf(&net.TCPAddr{IP: net.IPv6loopback, Port: 8080}))
 }

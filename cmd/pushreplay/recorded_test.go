@@ -150,6 +150,31 @@ func TestBurstAtNodeIsNoDifference(t *testing.T) {
 	assert.Contains(t, out, "14:00:02")
 }
 
+// Another version has left a message out that had waited for seconds.
+func TestOmittedMessageIsDifference(t *testing.T) {
+	recording := julietsRecording(
+		recordedLine{0, hasPhone},
+		recordedLine{time.Second, archivedAlone(1)},
+		recordedLine{2 * time.Second, archivedAlone(2)},
+		recordedLine{9 * time.Second, published(1, 1)},
+		recordedLine{10 * time.Second, wasAccepted})
+	status, out, _ := command(t, recording, "-trouble")
+	assert.Equal(t, 1, status, out)
+}
+
+// The sender's copy of a local message has the same ID as the recipient's.
+func TestWhyFindsMessageOfSender(t *testing.T) {
+	const line = `{"at":1000,"type":"archive-added","user":"%s@example.com","stanza":{"id":%[1]q,` +
+		`"xml":"<message from='nurse@example.com/a' to='juliet@example.com' type='chat' id='abc'>` +
+		`<body>x</body></message>"}}` + "\n"
+	recording := julietsRecording() + fmt.Sprintf(line, "juliet") + fmt.Sprintf(line, "nurse")
+	for _, user := range []string{"juliet@example.com", "nurse@example.com"} {
+		status, out, stderr := command(t, recording, "-why", "abc", "-user", user)
+		assert.Zero(t, status, stderr)
+		assert.Contains(t, out, "message of juliet", user)
+	}
+}
+
 // A sleeping phone is notified of m2. Then its session ends, and the server
 // reports m1 again, which is older than the recording.
 func TestRepeatOfOlderMessageIsNoDifference(t *testing.T) {
@@ -162,8 +187,11 @@ func TestRepeatOfOlderMessageIsNoDifference(t *testing.T) {
 		recordedLine{2 * time.Second, wasAccepted},
 		recordedLine{time.Minute, `"type":"session-close","session":"s1","decided":[]`},
 		recordedLine{time.Minute, repeated})
-	status, out, _ := command(t, recording, "-trouble")
+	status, out, stderr := command(t, recording, "-trouble")
 	assert.Zero(t, status, out)
+	assert.Contains(t, stderr, "only the waits")
+	_, _, stderr = command(t, recording, "-policy", "MinInterval=30s", "-why", "m1")
+	assert.Contains(t, stderr, "what is shown for such an account can be wrong")
 }
 
 // The replay has seen m1 itself, so it must agree whether that has notified.
