@@ -66,6 +66,11 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		`<body>a</body><no-store xmlns="urn:xmpp:hints"/>`,
 		`<body>a</body><delay xmlns="urn:xmpp:delay" from="verona@rooms.example.net"/>`,
 		`<result xmlns="urn:xmpp:mam:2"/>`,
+		`<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/>` +
+			`<delay xmlns="urn:xmpp:delay" stamp="2026-05-01T14:00:00.5Z"/>`,
+		`<body>a</body><origin-id xmlns="urn:xmpp:sid:0" id="o1"/>`,
+		`<body>a</body><no-copy xmlns="urn:xmpp:hints"/>`,
+		`<body>a</body><mix xmlns="urn:xmpp:mix:core:1"><jid>romeo@example.net</jid></mix>`,
 		`<body>a</body><stanza-id xmlns="urn:xmpp:sid:0" by="verona@rooms.example.net" id="r1"/><occupant-id xmlns="urn:xmpp:occupant-id:0" id="o&quot;1"/>`,
 		`<body>a</body><reply xmlns="urn:xmpp:reply:0" to="a@b/c" id="m0"/><reference xmlns="urn:xmpp:reference:0" type="mention" uri="xmpp:a@b"/>` +
 			`<mention xmlns="urn:xmpp:mentions:0" jid="a@b" mentions="urn:xmpp:mentions:0#channel"><active/><noping/></mention>`,
@@ -75,6 +80,8 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 				typ + `">` + inside + `</message>`)
 		}
 	}
+	f.Add(`<message from="verona@rooms.example.net" to="juliet@example.com" type="groupchat">` +
+		`<result xmlns="urn:xmpp:mam:2"/></message>`)
 	f.Add(`<presence type="subscribe" from="a.example" to="b.example"/>`)
 	f.Add(`<presence from="a.example" to="b.example"/>`)
 	f.Add(`<iq from="a.example" to="b.example"/>`)

@@ -2,6 +2,7 @@ package trace_test
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 	"unicode"
@@ -50,5 +51,74 @@ func TestLineControlsNoTerminal(t *testing.T) {
 		rec, err := trace.NewReader(bytes.NewReader(line)).Next()
 		require.NoError(t, err)
 		assert.Equal(t, node, rec.Event.(push.PushEnable).Node)
+	}
+}
+
+// A recording without bodies tells only roughly how long a text was.
+func TestWriterRoundsLengthOfBody(t *testing.T) {
+	for length, want := range map[int]int{1: 1, 2: 4, 4: 4, 5: 16, 1024: 1024, 5000: 2048} {
+		ev := push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{
+			From: "romeo@example.net", Kind: push.KindMessage, Content: push.ContentText,
+			Body: strings.Repeat("a", length),
+		}}
+		line := trace.NewWriter(false).Event(time.Unix(1, 0), 1, ev, nil)
+		assert.Contains(t, string(line), "<body>"+strings.Repeat("x", want)+"</body>", length)
+	}
+}
+
+// A replay must see which texts of a server were equal, but not the texts.
+func TestWriterMasksGreetings(t *testing.T) {
+	write := func(text string) string {
+		ev := push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{
+			From: "example.com", Kind: push.KindMessage, Content: push.ContentText, Body: text,
+		}}
+		return string(trace.NewWriter(false).Event(time.Unix(1, 0), 1, ev, nil))
+	}
+	first := write("Welcome")
+	assert.NotContains(t, first, "Welcome")
+	assert.Equal(t, first, write("Welcome"))
+	assert.NotEqual(t, first, write("Goodbye"))
+}
+
+// TestEventRoundTrip has the events and fields that the random loads lack.
+func TestEventRoundTrip(t *testing.T) {
+	const juliet, romeo = "juliet@example.com", "romeo@example.net"
+	s := push.SessionID{Account: juliet, ID: "s1"}
+	k := push.Key{Service: "push.example.net", Node: "n"}
+	st, err := push.ParseStanza("m1", []byte(`<message type="groupchat"><body>a</body></message>`))
+	require.NoError(t, err)
+	st.NotQueued = true
+	for _, ev := range []push.Event{
+		push.SessionRestored{Session: s, JID: juliet + "/phone", InRoom: push.FactYes},
+		push.HibernationStart{
+			Session: s, Stanzas: []push.Stanza{st}, Extendable: true, InRoom: push.FactNo,
+		},
+		push.PushEnable{Session: s, Key: k, Client: "c1", Options: []push.Field{
+			{Var: "b", Values: []string{"1"}}, {Var: "a", Values: []string{"2", "3"}},
+		}},
+		push.SessionPresence{Session: s, Away: true, DoNotDisturb: true},
+		push.Displayed{Account: juliet, Chat: romeo, UpTo: "m1", Session: "s1"},
+		push.ChatChanged{Account: juliet, Chat: romeo, Answered: true},
+		push.ArchiveAdded{Account: juliet, Stanza: st, NotArchived: true},
+		push.RoomMessage{Account: juliet, Stanza: st, Joined: []string{"s1"}},
+	} {
+		line := trace.NewWriter(true).Event(time.Unix(1, 0), 1, ev, nil)
+		assert.Equal(t, ev, records(t, bytes.NewReader(line))[0].Event)
+	}
+}
+
+func TestReplyRoundTrip(t *testing.T) {
+	k := push.Key{Service: "push.example.net", Node: "n"}
+	partly := push.Reply{Type: "wait", Condition: "resource-constraint", Detail: "busy"}
+	partly.Accepted[1] = true
+	for _, reply := range []push.Reply{
+		{},
+		{Vetoed: "muted"},
+		{NotBefore: time.UnixMilli(5000)},
+		{Missing: true, Failure: push.ErrUnsendable, Detail: "too large"},
+		partly,
+	} {
+		line := trace.NewWriter(false).Reply(time.Unix(1, 0), "juliet@example.com", k, reply, "")
+		assert.Equal(t, reply, records(t, bytes.NewReader(line))[0].Reply.Reply)
 	}
 }
