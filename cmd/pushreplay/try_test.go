@@ -158,3 +158,13 @@ func TestTryPolicyDoesNotBlameVersion(t *testing.T) {
 	assert.Contains(t, stderr, "with -policy, the decisions differ")
 	assert.NotContains(t, stderr, "this version")
 }
+
+func TestTryPolicyForOneUser(t *testing.T) {
+	for user, want := range map[string]string{
+		"juliet@example.com": `(?s)messages +0  instead of 1\n.*\n1 notification is decided`,
+		"romeo@example.com":  `(?s)messages +0  instead of 0\n.*\n0 notifications are decided`,
+	} {
+		_, out, _ := command(t, story, "-policy", "AllowedServices=other.example", "-user", user)
+		assert.Regexp(t, want, out)
+	}
+}
