@@ -71,7 +71,8 @@ func (d *device) delay(from, to time.Duration, backoff spans) time.Duration {
 
 // callDelay is like delay, for the first try of a phone call. A call may wait
 // for its events, for a Publisher that hangs, and for a slot for calls. It may
-// wait another second for one of the earlier publishes, or after a restart.
+// wait another second for one of the earlier publishes, or if a restart has
+// met a troubled call of a hook.
 //
 // Follows: "All waits" in docs/limits.md.
 func (d *device) callDelay(from, to time.Duration, earlier []*publish) time.Duration {
@@ -121,6 +122,14 @@ func (u *user) excusesForHooks() []spans {
 	return list
 }
 
+// excuseOutage records an outage of the cluster that begins now. For all
+// excuses, it lasts longer by recovery.
+//
+// Follows: the comment of pushhost/repair.go.
+func (s *server) excuseOutage(lasts time.Duration) {
+	s.outages.add(s.now(), s.now()+lasts+recovery)
+}
+
 // excusesForStore returns the times in which the Store was slow or failed for
 // the user, had no free slot, or was read at the start.
 //
@@ -145,10 +154,10 @@ func excuseStorePause(call *span, u *user, err error) {
 }
 
 // longestTurn returns how long a troubled call of the Store may block a slot. A
-// write has two turns, because its account can get a slot for a read, which
-// then waits for the write.
+// read has one turn, and a write has two.
 //
-// Follows: the comment of storeSlots in engine_store.go.
+// Mistake: The oracle sees only calls. But the account of a write can get a
+// slot for a read, which then waits for the write; see storeSlots.
 // Seed: 1799080064, for the second turn.
 func longestTurn(method part) time.Duration {
 	if method == storeList {
@@ -212,6 +221,12 @@ func (d *device) serviceSlots() int {
 	}
 	return d.slots / 2
 }
+
+// callSlots returns how many publishes in flight let a phone call wait. That is
+// at most 64, although the library needs so few only if they hang.
+//
+// Follows: "All waits" in docs/limits.md, and promise 8 in docs/guarantees.md.
+func (d *device) callSlots() int { return min(2*d.slots, 64) }
 
 // excuseSlowStart records the call of a hook before a publish. If the push
 // service gets one publish at a time, its other phones wait for that call too.
@@ -321,7 +336,7 @@ func (u *user) excuseEqualMessage(m *message, c, old *client) {
 // may lack m. The notification of c may be dropped if it is pending. After an
 // answer, it may also be dropped when a frozen client's copy is reported.
 //
-// Follows: readSign.reads.
+// Follows: the reason "read" in docs/rules.md, and readSign.reads.
 // Seed: 600049, for the frozen client.
 func (u *user) excuseReader(m *message, c *client, isAnswer bool) {
 	f := m.fates[c.name]
@@ -360,8 +375,12 @@ type loss struct {
 }
 
 // lossAt returns what the end of a process may have lost of the user's state. A
-// kill loses the last seconds. Close loses nothing unless it says so. If hooks
-// or the Store were in trouble, or there is no Keeper, both can lose all.
+// kill loses the notifications of the last seconds, or all with KeepNone. Close
+// loses none unless it says so. If hooks or the Store were in trouble, or there
+// is no Keeper, both can lose all.
+//
+// The history is lost with all notifications, at a kill without KeepAll, at any
+// stop without a Keeper, and if an outage lasts for rememberFor after the stop.
 //
 // Follows: "Prepare for a kill" in docs/guarantees.md, and "Stops" in
 // docs/limits.md.
@@ -389,7 +408,8 @@ func (u *user) lossAt(e *ending) loss {
 	return lost
 }
 
-// excuseLostAlert waives a notification that was due in the lost time.
+// excuseLostAlert waives a notification that was due in the lost time. If any
+// time was lost, it also waives one that waits for the end of its session.
 //
 // Follows: "Prepare for a kill" in docs/guarantees.md.
 func (u *user) excuseLostAlert(f *fate, lost loss) {
@@ -434,7 +454,7 @@ func (d *device) excuseCanceledPublishes(e *ending) {
 // excuseKeptNotification allows rings promptly after a stop, if the device's
 // last publish has ended in the lost time. The Keeper may still have it.
 //
-// Follows: "Your server was killed" under "Needless alerts" in docs/limits.md.
+// Follows: promise 1 in docs/guarantees.md, and "Stops" in docs/limits.md.
 func (d *device) excuseKeptNotification(lost loss) {
 	if n := len(d.publishes); n > 0 && d.publishes[n-1].to >= lost.since {
 		d.doubts.add(d.now(), d.now())
@@ -495,6 +515,17 @@ func (u *user) excuseStoredQueue(m *message, c *client) {
 	if d != nil && u.now()-d.leftAt <= offlineDelay && d.wasBackWithout(m) {
 		u.excuseRepetition(c, u.now())
 	}
+}
+
+// wasBackWithout reports whether the device was heard after it had a reason to
+// ring for m, and is not known to have m. Without an archive, nothing
+// identifies the copy from offline storage.
+//
+// Follows: mayRepeat in rules.go.
+func (d *device) wasBackWithout(m *message) bool {
+	f := m.fates[d.name]
+	isKnown := f.readAt != 0 || f.arrived && (m.archived || !f.fromStorage)
+	return !isKnown && !m.isCall && len(f.reasons) > 0 && f.reasons[0] < d.heardAt
 }
 
 // Part 4: A message may ring again, or although it needs no alert.
@@ -605,11 +636,19 @@ func (u *user) excuseOverflow() {
 	}
 }
 
+// excuseFlood is called at the start of a flood. One spam message stands for
+// all its stanzas, and may repeat.
+//
+// Mistake: Each stanza could ring once if it misses the veto.
+func (u *user) excuseFlood() {
+	u.arrived(&message{name: "a flood", archived: true, isSpam: true, mayRepeat: true})
+}
+
 // mayRingAfterRefusal reports whether any message may explain a ring, because
 // the user has had a flood, and the Store has just been in trouble for her.
 // pushhost then reports the latest messages for all devices.
 //
-// Follows: "A failing Store" in docs/limits.md.
+// Follows: the comment of pushhost/repair.go.
 func (u *user) mayRingAfterRefusal(ring time.Duration) bool {
 	since := ring - recovery
 	return u.wasFlooded && u.needsStore.overlap(since, ring) && u.storeCalls.overlap(since, ring)
@@ -630,7 +669,7 @@ func (d *device) mayRingAfterOutage(m *message, ring time.Duration) bool {
 // excuseRestoreInOutage is called when a client's queue is restored. During an
 // outage, the cluster loses the events of the messages in that queue.
 //
-// Follows: "Your server was killed" under "Needless alerts" in docs/limits.md.
+// Follows: the comment of pushhost/repair.go.
 // Seed: 1799074561
 func (u *user) excuseRestoreInOutage(c *client) {
 	if !u.outages.overlap(u.now(), u.now()) {
@@ -644,9 +683,11 @@ func (u *user) excuseRestoreInOutage(c *client) {
 }
 
 // excuseLostHistory is called at a stop. If that has lost which messages have
-// notified, m may repeat. Without an archive, each kill has that effect.
+// notified, m may repeat. Without an archive, each kill has that effect. After
+// such a loss, and after any kill, m may also ring although it was read. Any
+// stop, even an orderly one, may forget which clients have m.
 //
-// Follows: "Your server was killed" under "Needless alerts" in docs/limits.md.
+// Follows: "Needless alerts" in docs/limits.md, and Engine.restoreOne.
 func (u *user) excuseLostHistory(m *message, lost loss) {
 	m.mayRepeat = m.mayRepeat || lost.history || lost.killed && !u.archive
 	m.displaced = m.displaced || m.mayRepeat || lost.killed
@@ -808,7 +849,8 @@ func (u *user) mayWriteWithoutSlot() bool {
 // mayFailClose reports whether Close may return err, because there is no
 // Keeper, or something was in trouble meanwhile.
 //
-// Follows: "Stops" in docs/limits.md.
+// Follows: the comment of Engine.Close, and "When the Store fails" in
+// docs/guarantees.md.
 func (s *server) mayFailClose(e *ending, err error) bool {
 	if errors.Is(err, push.ErrMisuse) {
 		return s.process.looksLike(err.Error())

@@ -41,7 +41,8 @@ type process struct {
 var errEnded = errors.New("the process has ended")
 
 // isCalled is called first by each function of the server. It reports whether
-// the process still runs.
+// the process still runs. By the comment of Engine.Close, only the Logger is
+// called after that.
 func (p *process) isCalled(name part) bool {
 	if p.ended && p.now() > p.lastCall && name != hookLogger {
 		p.breaks(nil, "nothing is called after Close", "%s was called at %v", name, p.now())

@@ -50,7 +50,7 @@ func (p *process) Publish(ctx context.Context, n *push.Notification) (err error)
 		l, slots = d.ignoredLine(), 1
 	}
 	defer p.occupy(l, slots, forever)()
-	defer p.occupy(d.callLine(), min(2*p.slots, 64), forever)()
+	defer p.occupy(d.callLine(), d.callSlots(), forever)()
 	pub := &publish{span: span{p.now(), forever}, class: n.Class, process: p}
 	pub.arrives = tr == nil || tr.how == isSlow
 	d.publishes = append(d.publishes, pub)
