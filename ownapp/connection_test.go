@@ -288,6 +288,8 @@ func TestNewKeyBehindWrapperNeedsNoRestart(t *testing.T) {
 			w.receive(romeo, textHi)
 			w.expect(2*time.Minute, "aa01 text romeo@example.net")
 		}
+		w.receive(romeo, textHi) // keeps the connection of the third key
+		w.one(time.Minute)
 		assert.EqualValues(t, 3, n.dials.Load())
 	})
 }

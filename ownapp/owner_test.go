@@ -83,6 +83,16 @@ func TestTokenReplacedAtAnotherHostStillAlerts(t *testing.T) {
 	}
 }
 
+// Juliet registers her token again between the calls of List and Holders.
+func TestTokenThatReturnsDuringCheckStillAlerts(t *testing.T) {
+	withJulietInMemory(t, func(t *testing.T, w *world) {
+		_, err := w.store.Remove(t.Context(), juliet, iPhone)
+		require.NoError(t, err)
+		w.receive(romeo, textHi)
+		w.one(time.Second)
+	}, withHolders(juliet))
+}
+
 func TestTooManyHoldersSilenceNobody(t *testing.T) {
 	withJulietInMemory(t, func(_ *testing.T, w *world) {
 		w.receive(romeo, textHi)
@@ -272,6 +282,25 @@ func TestSameTokenInAnotherProjectStays(t *testing.T) {
 		require.NoError(t, w.devices.Register(t.Context(), "paris@example.com", "tablet", tokens))
 		assert.Equal(t, []string{tabletToken}, w.tokensOf(juliet))
 	}, withUpdatedApp, inAnotherProject)
+}
+
+func TestTokenOfAppleBelongsToBundle(t *testing.T) {
+	for bundle, want := range map[string][]string{
+		"com.example.chat":  nil,
+		"com.example.other": {iPhoneToken},
+	} {
+		addApp := func(s *setup) {
+			app := s.own.APNs[0]
+			app.Service = serviceUpdated
+			app.BundleID = bundle
+			s.own.APNs = append(s.own.APNs, app)
+		}
+		with(t, iPhone, func(t *testing.T, w *world) {
+			tokens := Tokens{Service: serviceUpdated, Token: iPhoneToken}
+			require.NoError(t, w.devices.Register(t.Context(), tybalt, "phone", tokens))
+			assert.Equal(t, want, w.tokensOf(juliet), bundle)
+		}, addApp)
+	}
 }
 
 func TestOverlappingServicesLeaveTokenWithLastUser(t *testing.T) {
