@@ -2,6 +2,7 @@ package main
 
 import (
 	"io"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -39,4 +40,20 @@ func TestProgress(t *testing.T) {
 			assert.Regexp(t, "^\rreplaying: 4 events read, 1s\r +\r$", line, arg)
 		})
 	}
+}
+
+func TestProgressOfFileHasPercentage(t *testing.T) {
+	f, err := os.Open(recording)
+	require.NoError(t, err)
+	defer f.Close()
+	synctest.Test(t, func(t *testing.T) {
+		var terminal strings.Builder
+		line := progress.New(&terminal, "event")
+		line.BeginFiles("replaying")
+		_, err := io.CopyN(io.Discard, counted(f, line), 1)
+		require.NoError(t, err)
+		time.Sleep(1500 * time.Millisecond)
+		line.End()
+		assert.Contains(t, terminal.String(), "0%")
+	})
 }

@@ -162,6 +162,19 @@ func TestOmittedMessageIsDifference(t *testing.T) {
 	assert.Equal(t, 1, status, out)
 }
 
+// A publish is taken for an earlier one only if it lacks the latest events.
+func TestPromptPublishOfOtherClassIsDifference(t *testing.T) {
+	const publish = `"type":"publish",` + phoneKey + `,"class":"plain","count":1,"events":`
+	for _, events := range []string{"[]", "[1]", "[1,2]"} {
+		recording := julietsRecording(
+			recordedLine{0, hasPhone},
+			recordedLine{time.Second, archivedAlone(1)},
+			recordedLine{time.Second, publish + events})
+		status, _, _ := command(t, recording, "-trouble")
+		assert.Equal(t, 1, status, events)
+	}
+}
+
 // The sender's copy of a local message has the same ID as the recipient's.
 func TestWhyFindsMessageOfSender(t *testing.T) {
 	const line = `{"at":1000,"type":"archive-added","user":"%s@example.com","stanza":{"id":%[1]q,` +

@@ -1,11 +1,14 @@
 package main
 
 import (
+	"os"
 	"regexp"
+	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/trace"
@@ -104,4 +107,25 @@ func TestSummaryCounts(t *testing.T) {
 	assert.Regexp(t, `✗ .*\n +1  no registration\n`, out)
 	assert.Regexp(t, `⌫ .*\n +1  disabled by the client\n`, out)
 	assert.Regexp(t, `← .*\n +1  transient \(busy\)\n +1  transient \(no answer\)\n`, out)
+}
+
+func TestEnvironmentSwitchesColorOff(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows has no /dev/zero")
+	}
+	terminal, err := os.Open("/dev/zero") // passes for one, as a character device
+	require.NoError(t, err)
+	defer terminal.Close()
+	for _, c := range []struct {
+		noColor, term string
+		want          bool
+	}{
+		{"", "xterm", true},
+		{"1", "xterm", false},
+		{"", "dumb", false},
+	} {
+		t.Setenv("NO_COLOR", c.noColor)
+		t.Setenv("TERM", c.term)
+		assert.Equal(t, c.want, wantColor("auto", terminal), c)
+	}
 }

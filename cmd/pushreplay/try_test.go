@@ -94,6 +94,16 @@ func TestPolicyChangesDevices(t *testing.T) {
 	assert.Contains(t, out, "push.example.net/n1 now notified: ")
 }
 
+func TestPolicyChangesOnlyDelays(t *testing.T) {
+	const messages = `{"at":1,"type":"push-enable","user":"a@b","service":"p"}
+{"at":1000,"type":"offline","user":"a@b","stanza":{"xml":"<message><body>x</body></message>"}}
+{"at":3000,"type":"offline","user":"a@b","stanza":{"xml":"<message><body>y</body></message>"}}
+`
+	_, out, _ := command(t, messages, "-policy", "MinInterval=5s")
+	assert.Regexp(t, `messages +2  instead of 2\n`, out)
+	assert.Contains(t, out, "The totals differ")
+}
+
 // recordedEngine returns an Engine whose events are recorded in dir.
 func recordedEngine(t *testing.T, dir string) (*push.Engine, *trace.Recorder) {
 	rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
