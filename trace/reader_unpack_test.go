@@ -59,3 +59,14 @@ func TestNestedFilesShareLimits(t *testing.T) {
 	assert.ErrorIs(t, read(budget{bytes: 10e6, files: 100}), errUnpackedSize)
 	assert.ErrorContains(t, read(budget{bytes: 40e6, files: 20}), "too many files")
 }
+
+// A json.Decoder would forever repeat a read that returns no data and no error.
+func TestLimiterEndsWithError(t *testing.T) {
+	l := &limiter{r: bytes.NewReader([]byte("abc")), remaining: 2, err: errTooLong}
+	buf := make([]byte, 3)
+	n, err := l.Read(buf)
+	require.NoError(t, err)
+	assert.Equal(t, 2, n)
+	_, err = l.Read(buf)
+	assert.ErrorIs(t, err, errTooLong)
+}

@@ -136,6 +136,17 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 	})
 }
 
+// A Reader forgets the oldest stanza of a long trace. Another account has used
+// its ID since.
+func TestForgottenStanzaLeavesNewerOne(t *testing.T) {
+	var seen seenStanzas
+	seen.add(seenID{"a@b", "m1"}, push.Stanza{MessageID: "first"})
+	seen.add(seenID{"c@d", "m1"}, push.Stanza{MessageID: "second"})
+	seen.remove(seenID{"a@b", "m1"})
+	st, _ := seen.find("e@f", "m1")
+	assert.Equal(t, "second", st.MessageID)
+}
+
 func bareOf(s string) string {
 	for i := range s {
 		if s[i] == '/' {

@@ -107,6 +107,14 @@ func TestEventRoundTrip(t *testing.T) {
 	}
 }
 
+// A host sets IsBound without a key. A replay must still have the session.
+func TestWriterKeepsSessionWithoutKey(t *testing.T) {
+	s := push.SessionID{Account: "juliet@example.com", ID: "s1"}
+	ev := push.SessionRestored{Session: s, JID: s.Account + "/phone", IsBound: true}
+	line := trace.NewWriter(false).Event(time.Unix(1, 0), 1, ev, nil)
+	assert.Len(t, records(t, bytes.NewReader(line)), 1)
+}
+
 func TestReplyRoundTrip(t *testing.T) {
 	k := push.Key{Service: "push.example.net", Node: "n"}
 	partly := push.Reply{Type: "wait", Condition: "resource-constraint", Detail: "busy"}
