@@ -104,6 +104,16 @@ func TestPolicyChangesOnlyDelays(t *testing.T) {
 	assert.Contains(t, out, "The totals differ")
 }
 
+// The second message still waits when the trace ends.
+func TestPolicyCountsLastNotification(t *testing.T) {
+	const messages = `{"at":1,"type":"push-enable","user":"a@b","service":"p"}
+{"at":1000,"type":"offline","user":"a@b","stanza":{"xml":"<message><body>x</body></message>"}}
+{"at":1500,"type":"offline","user":"a@b","stanza":{"xml":"<message><body>y</body></message>"}}
+`
+	_, out, _ := command(t, messages, "-policy", "MaxErrors=7")
+	assert.Regexp(t, `messages +2  instead of 2\n`, out)
+}
+
 // recordedEngine returns an Engine whose events are recorded in dir.
 func recordedEngine(t *testing.T, dir string) (*push.Engine, *trace.Recorder) {
 	rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
