@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -94,7 +95,21 @@ func (o *options) prepare() error {
 		return fmt.Errorf("-user: %w", err)
 	}
 	o.user = addr.Bare(user)
+	o.serve = narrowed(o.serve)
 	return nil
+}
+
+// narrowed replaces a host that means all addresses with localhost. The pages
+// refuse other machines, and also a link such as http://[::]:8080/.
+func narrowed(address string) string {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return address // Listen reports the error
+	}
+	if host == "" || net.ParseIP(host).IsUnspecified() {
+		return net.JoinHostPort("localhost", port)
+	}
+	return address
 }
 
 // reportUnused warns of the flags that have no effect, or not the intended one.

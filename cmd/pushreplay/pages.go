@@ -167,28 +167,40 @@ func serve(src io.Reader, files []*os.File, o options, stderr io.Writer) error {
 	for _, f := range files {
 		f.Close()
 	}
-	l, err := net.Listen("tcp", o.serve)
+	listeners, err := listen(o.serve)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(stderr, "http://%s/   until interrupted\n", hostOf(l.Addr().(*net.TCPAddr)))
+	fmt.Fprintf(stderr, "http://%s/   until interrupted\n", listeners[0].Addr())
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	s := &http.Server{Handler: w.pages, ReadHeaderTimeout: 10 * time.Second}
 	context.AfterFunc(ctx, func() { s.Close() })
-	if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+	ended := make(chan error, len(listeners))
+	for _, l := range listeners {
+		go func() { ended <- s.Serve(l) }()
+	}
+	if err := <-ended; !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
 }
 
-// hostOf returns the host and port for a link to a listener. The pages refuse a
-// link to all addresses, such as http://[::]:8080/.
-func hostOf(a *net.TCPAddr) string {
-	if a.IP.IsUnspecified() {
-		return fmt.Sprint("localhost:", a.Port)
+// listen opens the listeners for an address. For localhost it also listens on
+// [::1] if it can, because [net.Listen] takes only one address of a name.
+func listen(address string) ([]net.Listener, error) {
+	first, err := net.Listen("tcp", address)
+	if err != nil {
+		return nil, err
 	}
-	return a.String()
+	if !strings.HasPrefix(address, "localhost:") {
+		return []net.Listener{first}, nil
+	}
+	second, err := net.Listen("tcp", fmt.Sprint("[::1]:", first.Addr().(*net.TCPAddr).Port))
+	if err != nil {
+		return []net.Listener{first}, nil
+	}
+	return []net.Listener{first, second}, nil
 }
 
 // explainQuery implements the flag -why. It explains what happened to a

@@ -67,6 +67,21 @@ func TestPagesEndWithTrace(t *testing.T) {
 
 // The pages refuse a link to all addresses, such as http://[::]:8080/.
 func TestServeWithoutHost(t *testing.T) {
-	assert.Equal(t, "localhost:8080", hostOf(&net.TCPAddr{IP: net.IPv6unspecified, Port: 8080}))
-	assert.Equal(t, "[::1]:8080", hostOf(&net.TCPAddr{IP: net.IPv6loopback, Port: 8080}))
+	want := []string{"127.0.0.1"}
+	if l, err := net.Listen("tcp", "[::1]:0"); err == nil { // this machine has IPv6
+		l.Close()
+		want = append(want, "::1")
+	}
+	for _, address := range []string{":0", "0.0.0.0:0", "[::]:0"} {
+		o := options{format: "text", serve: address}
+		require.NoError(t, o.prepare())
+		listeners, err := listen(o.serve)
+		require.NoError(t, err)
+		var got []string
+		for _, l := range listeners {
+			got = append(got, l.Addr().(*net.TCPAddr).IP.String())
+			l.Close()
+		}
+		assert.Equal(t, want, got, address)
+	}
 }
