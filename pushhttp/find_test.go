@@ -113,7 +113,15 @@ func TestFindRecipientsCopy(t *testing.T) {
 		// They also use an ID again, for another recipient.
 		archive(juliet, "in-3", nurse, juliet, "eighth")
 		archive(nurse, "out-3", nurse, "romeo@example.net", "eighth")
+		// Juliet takes a call at her desk. Her own copy stops her phone.
+		for _, account := range []string{nurse, juliet} {
+			s.raise(push.ArchiveAdded{Account: account, Stanza: push.Stanza{
+				ID: "end-" + account[:1], MessageID: "taken", From: juliet + "/desk", To: nurse,
+				Content: push.ContentCallEnd,
+			}})
+		}
 		for asked, want := range map[string]string{
+			"taken":   pageURL("story", "jid", juliet, "stanza", "end-j"),
 			"eighth":  pageURL("story", "jid", nurse, "stanza", "out-3"),
 			"local":   pageURL("story", "jid", juliet, "stanza", "in-1"),
 			"out-1":   pageURL("story", "jid", nurse, "stanza", "out-1"),

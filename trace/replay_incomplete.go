@@ -168,9 +168,10 @@ func (a *account) addStanzas(ev push.Event) bool {
 // maxLogDelay is how long a cluster's log usually takes at most for a publish.
 const maxLogDelay = time.Second
 
-// beganBefore reports whether the publish began before the last events of n,
-// the last of which has the given age. A cluster's node reports a publish only
-// when its log has it, and can decide further events meanwhile.
+// beganBefore reports whether the publish began before the last events of n.
+// The argument age is the time since the newest of these events. A cluster's
+// node reports a publish only when its log has it, and can decide further
+// events meanwhile.
 func (s *Sent) beganBefore(n *push.Notification, age time.Duration) bool {
 	if age > maxLogDelay {
 		return false

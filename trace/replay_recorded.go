@@ -116,6 +116,7 @@ func hasRegistration(list []push.RegistrationStatus, k push.Key) bool {
 // Limit: A cluster's node reports a publish only when its log has it. If other
 // events of the account are decided meanwhile, the replay can show a false
 // difference. beganBefore recognises only the usual case, a further message.
+// The account is then no longer compared, so its later differences are missed.
 func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	a := r.account(s.User)
 	if _, busy := a.flights[s.Key]; busy { // the line with the reply is missing

@@ -226,8 +226,12 @@ func explainQuery(src io.Reader, o options, stdout, stderr io.Writer) (status in
 	}
 	if u, err := url.Parse(at); err == nil && u.Path == "story" { // the page of one message
 		all := w.history.Explain(u.Query().Get("stanza"))
-		if o.user != "" && len(all) > 0 && addr.Bare(all[0].From) == o.user {
-			o.user = all[0].Account // a message's ID has led to the recipient's copy
+		account := u.Query().Get("jid")
+		isFromUser := func(e pushhttp.Explanation) bool {
+			return e.Account == account && addr.Bare(e.From) == o.user
+		}
+		if o.user != "" && slices.ContainsFunc(all, isFromUser) {
+			o.user = account // a message's ID has led to the recipient's copy
 		}
 		return printExplanations(all, o, stdout, stderr), nil
 	}

@@ -188,6 +188,17 @@ func TestWhyFindsMessageOfSender(t *testing.T) {
 	}
 }
 
+// If each archive counts by itself, two messages can have the same archive ID.
+func TestWhyKeepsUserWithSharedArchiveID(t *testing.T) {
+	const line = `{"at":1000,"type":"archive-added","user":"%s@example.com","stanza":{"id":"5",` +
+		`"xml":"<message from='%s@example.com/a' to='%[1]s@example.com' type='chat' id='by-%[2]s'>` +
+		`<body>x</body></message>"}}` + "\n"
+	recording := julietsRecording() +
+		fmt.Sprintf(line, "juliet", "nurse") + fmt.Sprintf(line, "nurse", "romeo")
+	_, out, _ := command(t, recording, "-why", "by-romeo", "-user", "nurse@example.com")
+	assert.Contains(t, out, "message of nurse")
+}
+
 // A sleeping phone is notified of m2. Then its session ends, and the server
 // reports m1 again, which is older than the recording.
 func TestRepeatOfOlderMessageIsNoDifference(t *testing.T) {
