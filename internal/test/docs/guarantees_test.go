@@ -33,9 +33,3 @@ func TestOrderlyStop(t *testing.T) {
 
 	assert.Len(t, service.Take(), 1)
 }
-
-// The comments of earlier versions link to these sections on the main branch.
-func TestAnchorsOfEarlierComments(t *testing.T) {
-	assert.Contains(t, anchors("guarantees.md"), "keep-your-hooks-and-your-store-fast")
-	assert.Contains(t, anchors("guarantees.md"), "when-the-store-fails")
-}

@@ -1,4 +1,0 @@
-// Package device lets "go mod tidy" succeed in a program that has an
-// earlier version of a nested module, whose tests import this path. The package
-// is empty, so use internal/test/device instead.
-package device
