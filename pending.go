@@ -220,16 +220,6 @@ func (a *Account) Interrupted(now time.Time, e *Effects) {
 	}
 }
 
-// Pressing reports whether the waiting notification of a registration announces
-// a new call or the end of a call. If so, use [Service.AdmitCall] for this
-// notification.
-//
-// Deprecated: Use a [Dispatcher], which lets calls go first.
-func (a *Account) Pressing(k Key) bool {
-	r := a.find(k)
-	return r != nil && r.pace.hasNewCall()
-}
-
 // wakeBeforeExpiry schedules a silent wake-up, so that the client resumes the
 // session s before it expires (Policy.WakeBefore).
 func (a *Account) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {

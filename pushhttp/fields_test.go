@@ -55,8 +55,6 @@ func TestConfigFields(t *testing.T) {
 		"Pseudonyms":  {Works: []any{true}},
 		"Differences": {Works: []any{[]pushhttp.Difference{}, make([]pushhttp.Difference, 3)}},
 		"Now":         {Works: []any{nil, func() time.Time { return time.Time{} }}},
-		"Host":        {Works: []any{"ignored"}},
-		"Policy":      {Works: []any{push.Policy{Expire: -1}}}, // ignored
 	})
 }
 

@@ -68,10 +68,6 @@ func (h *History) storedForm(ev push.Event) (kept push.Event, bytes int) {
 	case push.Offline:
 		bytes = removeText(&e.Stanza)
 		return e, bytes
-	//lint:ignore SA1019 older hosts still raise it
-	case push.Groupchat:
-		bytes = removeText(&e.Stanza)
-		return e, bytes
 	case push.RoomMessage:
 		e.Joined = firstItems(e.Joined)
 		bytes = removeText(&e.Stanza) + referredBytes(reflect.ValueOf(e.Joined))

@@ -1,7 +1,5 @@
 package pushtest
 
-//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
-
 import (
 	"context"
 	"errors"
@@ -136,8 +134,8 @@ func (s *server) Say(account string, joined []Device, message []byte) {
 		ev.Joined = append(ev.Joined, d.(*device).session.ID)
 	}
 	switch s.mistake {
-	case "Groupchat is raised instead of RoomMessage":
-		s.raise(push.Groupchat{Account: jid, Stanza: st})
+	case "RoomMessage is raised without Joined":
+		s.raise(push.RoomMessage{Account: jid, Stanza: st})
 	case "room messages raise nothing":
 	default:
 		s.raise(ev)
@@ -459,7 +457,7 @@ func TestIntegrationFindsMistakes(t *testing.T) {
 		"no ack-delayed":                                "raise AckDelayed before SessionClose",
 		"Offline is raised for received messages":       "raise no Offline for a message that a client has acknowledged",
 		"no acknowledged":                               "Acknowledged was never raised",
-		"Groupchat is raised instead of RoomMessage":    "in Joined",
+		"RoomMessage is raised without Joined":          "in Joined",
 		"room messages raise nothing":                   "raise RoomMessage",
 		archiveless:                                     "and a phone that is not: no alert",
 		"no archive-added":                              "raise ArchiveAdded",

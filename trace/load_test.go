@@ -1,7 +1,5 @@
 package trace_test
 
-//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
-
 import (
 	"bytes"
 	"context"
@@ -231,7 +229,7 @@ func randomLoad(seed uint64, n int) []step {
 			ev = push.Offline{Account: a, Stanza: stanza()}
 		case 18:
 			if rnd.IntN(2) == 0 {
-				ev = push.Groupchat{Account: a, Stanza: stanza()}
+				ev = push.RoomMessage{Account: a, Stanza: stanza()}
 			} else {
 				ev = push.AffiliationNone{Account: a, Key: k}
 			}

@@ -1,7 +1,5 @@
 package trace_test
 
-//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
-
 import (
 	"context"
 	"io"
@@ -54,7 +52,7 @@ func storedEvents(t *testing.T) []push.Event {
 		push.StanzaQueued{Session: phone, Stanza: text("m3", romeo)},
 		push.HibernationEnd{Session: phone},
 		push.RoomMessage{Account: juliet, Joined: []string{"phone"}, Stanza: text("g1", room)},
-		push.Groupchat{Account: juliet, Stanza: text("g2", room)},
+		push.RoomMessage{Account: juliet, Stanza: text("g2", room)},
 		push.Offline{Account: juliet, Stanza: text("m4", romeo)},
 		push.Displayed{Account: juliet, Chat: "romeo@example.net", UpTo: "m4", Session: "phone"},
 		push.ChatChanged{Account: juliet, Chat: "romeo@example.net"},

@@ -128,8 +128,7 @@ func (v *textView) describeEvent(e push.Event) string {
 	case push.Acknowledged:
 		return who + " " + strconv.Itoa(len(e.IDs)) + " stanzas"
 	case push.AckDelayed, push.HibernationStart, push.StanzaQueued, push.ArchiveAdded,
-		//lint:ignore SA1019 Older hosts still raise Groupchat.
-		push.Offline, push.Groupchat:
+		push.Offline:
 		return who + v.stanzas(trace.Stanzas(e))
 	case push.RoomMessage:
 		return who + " " + strconv.Itoa(len(e.Joined)) + " joined" + v.stanzas(trace.Stanzas(e))

@@ -48,10 +48,6 @@ func Stanzas(ev push.Event, edit func(*push.Stanza)) push.Event {
 	case push.RoomMessage:
 		edit(&ev.Stanza)
 		return ev
-	//lint:ignore SA1019 Older hosts still raise Groupchat.
-	case push.Groupchat:
-		edit(&ev.Stanza)
-		return ev
 	case push.StanzaQueued:
 		edit(&ev.Stanza)
 		return ev

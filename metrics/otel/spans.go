@@ -76,9 +76,6 @@ func stanzaOf(ev push.Event) string {
 		return e.Stanza.ID
 	case push.RoomMessage:
 		return e.Stanza.ID
-	//lint:ignore SA1019 older hosts still raise it
-	case push.Groupchat:
-		return e.Stanza.ID
 	case push.StanzaQueued:
 		return e.Session.ID + " " + e.Stanza.ID
 	default:

@@ -265,7 +265,7 @@ func TestMentionedOnlyIfNeeded(t *testing.T) {
 		st.Info = &ChatInfo{Nick: "juliet"}
 		var d Decision
 		a := NewAccount(juliet, p, registered("n1"))
-		a.Handle(Groupchat{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
+		a.Handle(RoomMessage{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
 		require.Len(t, d.Answers.Chats, 1)
 		return d.Answers.Chats[0].Mentioned
 	}

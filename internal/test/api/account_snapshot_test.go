@@ -509,8 +509,6 @@ func FuzzSnapshot(f *testing.F) {
 				}
 			}
 		}
-		//lint:ignore SA1019 The method has to keep working.
-		b.Abandon(ReasonClosed, &e)
 		b.Prune(now)
 	})
 }
@@ -635,14 +633,6 @@ func offlineCallStep(t *testing.T, action string) Offline {
 		`<`+action+` xmlns="urn:xmpp:jingle-message:0" id="c1"/></message>`))
 	require.NoError(t, err)
 	return Offline{Account: juliet, Stanza: st}
-}
-
-// A call that has not been tried yet is still pressing in a restored account.
-func TestSnapshotPressingCall(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1"))
-	a.Handle(offlineCallStep(t, "propose"), Facts{Now: newYear}, nil)
-	//lint:ignore SA1019 The method has to keep working.
-	assert.True(t, restored(t, a, nil, newYear).Pressing(node("n1")))
 }
 
 // TestSnapshotOvertaking checks that a call overtakes a publish in flight at

@@ -74,8 +74,8 @@ func TestAccountMemoryIsBounded(t *testing.T) {
 	assert.Equal(t, registrationSizes{
 		Marks: 100, Memory: sizes(a).Memory, Parts: 1, Hashes: sizes(a).Hashes,
 	}, sizes(a))
-	//lint:ignore SA1019 The method has to keep working.
-	a.Abandon(ReasonClosed, &d.Effects)
+	a.Load(nil, newYear, nil) // drops what is pending
+	a.Load(registered("n1"), newYear, nil)
 	a.Prune(newYear.Add(time.Hour))
 	assert.Zero(t, sizes(a))
 
@@ -162,9 +162,6 @@ func TestAccountNotified(t *testing.T) {
 	assert.Equal(t, []bool{false, true}, []bool{d.Verdicts[0].Notify, d.Verdicts[1].Notify})
 	assert.False(t, a.Idle(newYear.Add(10*time.Minute)),
 		"Idle() = true with a pending notification")
-	//lint:ignore SA1019 The method has to keep working.
-	a.Abandon(ReasonClosed, &d.Effects)
-	assert.Equal(t, 0, a.Status(newYear).Registrations[0].Unread)
 
 	b := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	b.Notified(k, newYear, "m1")
@@ -297,7 +294,7 @@ func TestDisplayedSkipped(t *testing.T) {
 			ID: id, From: room + "/romeo", To: juliet, Type: MessageGroupchat,
 			Class: ClassImportant, Content: ContentText, Body: body,
 		}
-		a.Handle(Groupchat{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
+		a.Handle(RoomMessage{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
 	}
 	say := func(id, body string) { sayIn(room, id, body) }
 	displayed := func(id string, want Reason, unread int) {

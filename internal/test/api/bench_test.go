@@ -185,7 +185,7 @@ func BenchmarkWhoWishes(b *testing.B) {
 			var d Decision
 			st := st
 			st.Info = c.info
-			var ev Event = Groupchat{Account: juliet, Stanza: st}
+			var ev Event = RoomMessage{Account: juliet, Stanza: st}
 			a.Handle(ev, Facts{Now: newYear}, &d)
 			b.ReportAllocs()
 			for b.Loop() {

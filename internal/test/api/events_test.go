@@ -35,7 +35,7 @@ func TestEventNames(t *testing.T) {
 	}
 	for want, ev := range map[string]Event{
 		"archive-added": ArchiveAdded{Account: juliet}, "offline": Offline{Account: juliet},
-		"groupchat": Groupchat{Account: juliet}, "ping": Ping{Account: juliet},
+		"room-message": RoomMessage{Account: juliet}, "ping": Ping{Account: juliet},
 		"affiliation-none": AffiliationNone{Account: juliet},
 		"account-removed":  AccountRemoved{Account: juliet},
 		"chat-changed":     ChatChanged{Account: juliet},
@@ -129,15 +129,13 @@ func TestDeferredRoomMessages(t *testing.T) {
 		large.XML = "<message>" + strings.Repeat("<x/>", 5000) + "</message>"
 		joined := []string{"s1"}
 		handle(t, e,
-			RoomMessage{Account: juliet, Joined: joined, Stanza: large},
-			Groupchat{Account: juliet, Stanza: large})
+			RoomMessage{Account: juliet, Joined: joined, Stanza: large})
 		joined[0] = "s2"
 
 		var unsent *UnsentError
 		require.ErrorAs(t, e.Close(t.Context()), &unsent)
 		assert.Equal(t, []Event{
 			RoomMessage{Account: juliet, Joined: []string{"s1"}, Stanza: st},
-			Groupchat{Account: juliet, Stanza: st},
 		}, unsent.Undecided)
 	})
 }

@@ -22,8 +22,6 @@ import (
 // This file tests the limits of a push service: how it pauses during an outage,
 // and that one account cannot spoil it for the others.
 
-//lint:file-ignore SA1019 Older hosts still call Service.Done.
-
 const hostileAccount = "mallory@example.com"
 
 // TestServiceEnd checks which replies count against a push service.
@@ -433,19 +431,6 @@ func TestZeroServiceAdmits(t *testing.T) {
 	ok, _ := new(Service).AdmitFairly(newYear, 0)
 	assert.True(t, ok)
 	assert.True(t, new(Service).AdmitCall())
-}
-
-// TestServiceDoneAnswered checks that the deprecated method Done ends an outage
-// after a reply.
-func TestServiceDoneAnswered(t *testing.T) {
-	s := NewService(&Policy{BreakAfter: 1})
-	s.AdmitCall()
-	s.Done(newYear, false)
-	require.True(t, s.Broken())
-	s.AdmitCall()
-	s.Done(newYear, true)
-	assert.False(t, s.Broken())
-	assert.Zero(t, s.InFlight())
 }
 
 // TestServicePausesAfterCancel cancels the publishes that were admitted when

@@ -219,7 +219,7 @@ var exportedTypes = []any{
 	new(ChangeKind), new(ChatChanged), new(ChatInfo), new(ChatQuestion), new(Class), new(Config),
 	new(Content), new(Decision), new(Displayed), new(Effects), new(Engine), new(Fact),
 	new(Features),
-	new(RoomMessage), new(Groupchat), new(HibernationEnd), new(HibernationStart), new(KeepMode),
+	new(RoomMessage), new(HibernationEnd), new(HibernationStart), new(KeepMode),
 	new(Key), new(Kind), new(MemoryStore), new(MessageType), new(Notification), new(Offer),
 	new(Offline),
 	new(Outcome), new(Ping), new(Policy), new(PublishIQ), new(PublishMessage), new(PublisherFunc),
@@ -329,7 +329,7 @@ func byMistake(of reflect.Type) []reflect.Value {
 var emptyEvents = []Event{
 	SessionOpen{}, SessionRestored{}, SessionClose{}, PushEnable{}, PushDisable{}, AckDelayed{},
 	Acknowledged{}, SessionActive{}, SessionPresence{}, Displayed{}, ChatChanged{},
-	HibernationStart{}, StanzaQueued{}, HibernationEnd{}, ArchiveAdded{}, Offline{}, Groupchat{},
+	HibernationStart{}, StanzaQueued{}, HibernationEnd{}, ArchiveAdded{}, Offline{},
 	Ping{}, AffiliationNone{}, AccountRemoved{},
 }
 
@@ -552,10 +552,6 @@ func TestZeroAccountAndService(t *testing.T) {
 		a.Load([]Registration{{Key: phone}}, now, nil)
 		a.Handle(Offline{Stanza: message("m1")}, Facts{Now: now}, nil)
 		assert.Empty(t, a.Due(now.Add(169*time.Hour), nil, nil))
-		a.Handle(Offline{Stanza: message("m2")}, Facts{Now: now}, nil)
-		//lint:ignore SA1019 The method has to keep working.
-		a.Abandon(ReasonClosed, nil)
-		assert.Empty(t, a.Due(now, nil, nil))
 		a.Load(nil, now, nil)
 		assert.Empty(t, a.Registrations())
 	}
@@ -566,9 +562,8 @@ func TestZeroAccountAndService(t *testing.T) {
 	}
 	ok, _ := s.Admit(now)
 	assert.False(t, ok)
-	for range 5 {
-		//lint:ignore SA1019 Older hosts still call it.
-		s.Done(now, false)
+	for _, account := range []string{"a", "b", "c", "d", "e"} {
+		s.End(account, Reply{Missing: true}, now)
 	}
 	assert.True(t, s.Broken())
 }

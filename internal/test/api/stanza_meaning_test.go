@@ -1007,7 +1007,7 @@ func TestMentionWithoutText(t *testing.T) {
 		rs[0].Wishes = &w
 		a := NewAccount(juliet, &Policy{NoTextMentions: c.noText}, rs)
 		var d Decision
-		a.Handle(Groupchat{Account: juliet, Stanza: Stanza{
+		a.Handle(RoomMessage{Account: juliet, Stanza: Stanza{
 			ID: "m1", From: "verona@rooms.example.net/romeo", To: juliet, Kind: KindMessage,
 			Type: MessageGroupchat, Class: ClassImportant, Content: c.is, Body: c.body,
 			Details: c.details,
@@ -1048,7 +1048,7 @@ func TestMentionOfListedNicks(t *testing.T) {
 		st := saidInVerona("hello " + nick)
 		st.Info = info
 		var d Decision
-		listingNicks(listed...).Handle(Groupchat{Account: juliet, Stanza: st},
+		listingNicks(listed...).Handle(RoomMessage{Account: juliet, Stanza: st},
 			Facts{Now: newYear}, &d)
 		return d.Reached()
 	}
@@ -1068,7 +1068,7 @@ func TestMentionInCaption(t *testing.T) {
 	st := saidInVerona("look at this")
 	st.Content = ContentFile
 	var d Decision
-	listingNicks("").Handle(Groupchat{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
+	listingNicks("").Handle(RoomMessage{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
 	assert.True(t, d.Notifies())
 	assert.Equal(t, "own nickname in the room not known", d.Verdicts[0].Detail)
 }
@@ -1080,7 +1080,7 @@ func TestNoMentionAllocs(t *testing.T) {
 		t.Skip("the race detector allocates")
 	}
 	a := listingNicks("juliet", "juliet", "juliet")
-	var ev Event = Groupchat{Account: juliet, Stanza: saidInVerona("fine weather")}
+	var ev Event = RoomMessage{Account: juliet, Stanza: saidInVerona("fine weather")}
 	var d Decision
 	assert.Zero(t, testing.AllocsPerRun(100, func() { a.Handle(ev, Facts{Now: newYear}, &d) }))
 	assert.Equal(t, ReasonNotMentioned, d.Verdicts[0].Reason)

@@ -612,7 +612,7 @@ func (g *generator) groupchat(a *account) {
 				`<payload>AA==</payload></encrypted></message>`,
 			room, a.jid)
 	}
-	g.emit(line{Type: "groupchat", User: a.jid, Stanza: &m})
+	g.emit(line{Type: "room-message", User: a.jid, Stanza: &m})
 }
 
 func (g *generator) stanza(kind, format string, args ...any) stanza {

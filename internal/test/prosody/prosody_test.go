@@ -1,7 +1,5 @@
 package prosody
 
-//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
-
 import (
 	"bytes"
 	"encoding/json"
@@ -136,7 +134,7 @@ func TestGenerate(t *testing.T) {
 		push.SessionOpen{}, push.SessionClose{}, push.PushEnable{}, push.PushDisable{},
 		push.AckDelayed{}, push.HibernationStart{},
 		push.StanzaQueued{}, push.HibernationEnd{}, push.ArchiveAdded{}, push.Offline{},
-		push.Groupchat{}, push.Ping{},
+		push.RoomMessage{}, push.Ping{},
 		push.AffiliationNone{}, push.AccountRemoved{},
 	} {
 		want = append(want, `"type":"`+e.Name()+`"`)

@@ -221,7 +221,7 @@ func tell(t require.TestingT, policy Policy, steps []step, endings []ending,
 		case "offline":
 			s.event(Offline{Account: account, Stanza: sts[0]})
 		case "groupchat":
-			s.event(Groupchat{Account: account, Stanza: sts[0]})
+			s.event(RoomMessage{Account: account, Stanza: sts[0]})
 		case "ping":
 			s.event(Ping{Account: account, Registrations: []Key{k}[:st.stanzas[0]%2]})
 		case "revoked":

@@ -120,15 +120,12 @@ func (s *story) happen(verb string, args []string) error {
 		s.raise(push.ArchiveAdded{Account: user, Stanza: s.parse(user, args)[0], NotArchived: true})
 	case "offline":
 		s.raise(push.Offline{Account: user, Stanza: s.parse(user, args)[0]})
-	case "room":
+	case "room", "groupchat":
 		var joined []string
 		if opts["joined"] != "" {
 			joined = strings.Split(opts["joined"], ",")
 		}
 		s.raise(push.RoomMessage{Account: user, Joined: joined, Stanza: s.parse(user, args)[0]})
-	case "groupchat":
-		//lint:ignore SA1019 Older hosts still raise Groupchat.
-		s.raise(push.Groupchat{Account: user, Stanza: s.parse(user, args)[0]})
 	case "ping":
 		s.raise(push.Ping{Account: user, Registrations: keys(args)})
 	case "revoked":
@@ -186,11 +183,6 @@ func (s *story) control(verb, user string, args []string, opts map[string]string
 		s.server.restart(user, len(args) == 0)
 	case "flush":
 		s.account(user).Flush(s.sim.now)
-	case "abandon":
-		var e push.Effects
-		//lint:ignore SA1019 The method has to keep working.
-		s.account(user).Abandon(push.ReasonClosed, &e)
-		s.effects(user, &e)
 	case "prune":
 		idle := "account stays in memory"
 		if s.server.prune(user) {

@@ -197,8 +197,7 @@ var events = eventKinds(
 	push.PushEnable{}, push.PushDisable{}, push.AffiliationNone{}, push.AccountRemoved{},
 	push.AckDelayed{}, push.Acknowledged{},
 	push.HibernationStart{}, push.StanzaQueued{}, push.HibernationEnd{},
-	//lint:ignore SA1019 Older hosts still raise Groupchat.
-	push.ArchiveAdded{}, push.Offline{}, push.RoomMessage{}, push.Groupchat{}, push.Ping{},
+	push.ArchiveAdded{}, push.Offline{}, push.RoomMessage{}, push.Ping{},
 	push.ChatChanged{}, push.Displayed{},
 	Alone{}, Import{},
 )
@@ -337,8 +336,9 @@ func (r *reader) eventFields(name string) push.Event {
 	if r.err != nil {
 		return nil
 	}
-	if name == (push.ArchiveAdded{}).Name() {
-		var a archived
+	// The stored event "groupchat" is a RoomMessage without Joined.
+	if isRoom := name == "groupchat"; isRoom || name == (push.ArchiveAdded{}).Name() {
+		a := archived{Room: isRoom}
 		readValue(r, &a)
 		if r.err != nil {
 			return nil

@@ -1,7 +1,5 @@
 package partition
 
-//lint:file-ignore SA1019 Older hosts still raise push.Groupchat.
-
 import (
 	"os"
 	"path/filepath"
@@ -78,7 +76,7 @@ func storedBatches() []*Batch {
 		push.HibernationEnd{Session: other},
 		push.Offline{Account: nurse, Stanza: storedStanza("n2")},
 		push.RoomMessage{Account: nurse, Joined: []string{"s1"}, Stanza: storedStanza("n3")},
-		push.Groupchat{Account: nurse, Stanza: storedStanza("n4")},
+		push.RoomMessage{Account: nurse, Stanza: storedStanza("n4")},
 		push.Displayed{Account: nurse, Chat: "romeo@example.net", UpTo: "n2", Session: "s1"},
 		push.ChatChanged{Account: nurse, Chat: "romeo@example.net"},
 		push.Ping{Account: nurse, Registrations: []push.Key{storedPhone}},
