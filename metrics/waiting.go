@@ -210,7 +210,7 @@ func (w *Waiting) statusByService(now time.Time) map[string]Service {
 		for _, st := range (*e).Waiting() {
 			for i := range st.Registrations {
 				if r := &st.Registrations[i]; late.Is(r, now) {
-					t.add(device{st.Account, r.Key}, late.Due(r))
+					t.add(device{st.Account, r.Key}, r.Due)
 				}
 			}
 		}

@@ -70,6 +70,7 @@ func TestWaitingWatch(t *testing.T) {
 	assert.Empty(t, w.ByService(), "ByService returned an account that the Engine does not list")
 	r := push.RegistrationStatus{
 		Registration: push.Registration{Key: k}, Since: now.Add(-time.Hour), InFlight: true,
+		Due: now.Add(-time.Hour),
 	}
 	e = asked{{Account: d.Account, Registrations: []push.RegistrationStatus{r}}}
 	assert.Empty(t, w.statusByService(r.Since.Add(time.Second)), "the first try has just begun")

@@ -3,7 +3,6 @@ package trace_test
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
@@ -114,8 +112,7 @@ func TestAnswerToRoutedSender(t *testing.T) {
 	}
 }
 
-// Older versions stop at a line unless these three fields are valid JIDs.
-func TestRoutedAddressesSuitOlderReaders(t *testing.T) {
+func TestRoutedAddressesAreReadBack(t *testing.T) {
 	const account = "☕@example.com"
 	for _, ev := range []push.Event{
 		push.SessionOpen{Session: push.SessionID{Account: account, ID: "s"}, JID: account + "/a"},
@@ -125,12 +122,5 @@ func TestRoutedAddressesSuitOlderReaders(t *testing.T) {
 		rec, err := trace.NewReader(bytes.NewReader(line)).Next()
 		require.NoError(t, err)
 		assert.Equal(t, ev, rec.Event)
-
-		var old struct{ User, JID, Chat string }
-		require.NoError(t, json.Unmarshal(line, &old))
-		for _, address := range []string{old.User, old.JID, old.Chat} {
-			_, err := jid.Parse(address)
-			assert.True(t, err == nil || address == "", address)
-		}
 	}
 }

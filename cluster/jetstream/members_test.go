@@ -267,7 +267,6 @@ func TestReceiveHeartbeatComparesSettings(t *testing.T) {
 	}
 	assert.Equal(t, hashSettings(services(true)), hashSettings(services(true)))
 	assert.NotEqual(t, hashSettings(services(true)), hashSettings(services(false)))
-	assert.Empty(t, said("c", 1, 0, 0), "logged a difference to a node that sends no settings")
 	s := said("d", 1, n.members.settings, 9*time.Second)
 	assert.Contains(t, s, leases)
 	assert.NotContains(t, s, policy)

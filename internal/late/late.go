@@ -16,22 +16,8 @@ const After = 10 * time.Second
 // waiting: it has failed once, or it has been due for the time After. A
 // notification that is delayed on purpose does not count.
 func Is(r *push.RegistrationStatus, now time.Time) bool {
-	due := Due(r)
-	if due.IsZero() || due.After(now) {
+	if r.Due.IsZero() || r.Due.After(now) {
 		return false
 	}
-	return r.Tries > 0 || now.Sub(due) >= After
-}
-
-// Due returns when the pending notification of a registration is or was due. It
-// returns zero if none is pending.
-func Due(r *push.RegistrationStatus) time.Time {
-	switch {
-	case !r.Due.IsZero():
-		return r.Due
-	// The status can come from an older node of a cluster, which lacks Due.
-	case r.Tries == 0 && r.NextTry.After(r.Since):
-		return r.NextTry
-	}
-	return r.Since
+	return r.Tries > 0 || now.Sub(r.Due) >= After
 }

@@ -50,8 +50,7 @@ type overlapWatch struct {
 }
 
 // overlapMark returns the mark for the OID of a table and an Options.Owner. The
-// mark names the table because all schemas share the Channel. It has no space,
-// so earlier versions ignore the notice.
+// mark names the table because all schemas share the Channel.
 func overlapMark(table, owner string) string { return fmt.Sprintf("/%s/%x", table, owner) }
 
 // announceKeep tells other processes that s has stored pending notifications.

@@ -92,7 +92,6 @@ type program struct {
 	version int
 	writes  int
 	lease   time.Duration
-	quick   bool
 }
 
 // noteSign records a sign of life that has arrived at the time at, and was sent
@@ -107,16 +106,13 @@ func (p *peer) noteSign(at, sent time.Time) {
 }
 
 // Heartbeat shows that a node is alive, and describes the node.
-// Each node sends several heartbeats in each lease. Earlier versions of this
-// program do not set Lease, Settings and Up.
+// Each node sends several heartbeats in each lease.
 type Heartbeat struct {
 	Origin
 	Lease time.Duration // the node's own lease
 	// Settings is a hash of the settings that must be the same on every node.
 	Settings uint64
-	// Quick is set if the node assumes that it has missed registrations as soon
-	// as it receives heartbeats from too few nodes. Earlier versions of this
-	// program only do that after a while.
+	// Quick is always set. Nodes of a0eaed26 wait longer for a node without it.
 	Quick   bool
 	Up      time.Duration // how long the node has been running
 	Version int           // the latest format version that the node can read
@@ -279,7 +275,7 @@ func (m *Members) ReceiveHeartbeat(now time.Time, b *Heartbeat) bool {
 		joining:       b.Joining,
 		leaving:       b.Leaving,
 		gone:          b.Gone,
-		program:       program{b.Version, b.Writes, b.Lease, b.Quick},
+		program:       program{b.Version, b.Writes, b.Lease},
 		returned:      returned,
 	}
 	m.updateLease(now)
@@ -553,17 +549,10 @@ func (m *Members) cutOffAt(now time.Time) time.Time {
 
 // ConfirmTimeout returns how long to wait for a node to confirm a change of
 // registrations. After that time, the node has read the change from the bucket,
-// or knows that it may have missed a change. Earlier versions of this program
-// need longer to notice that they are cut off.
-//
-// If the parameter node is empty, the result applies to nodes with this
-// version.
-func (m *Members) ConfirmTimeout(node string) time.Duration {
+// or knows that it may have missed a change.
+func (m *Members) ConfirmTimeout() time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p := m.peers[node]; p != nil && !p.quick {
-		return timing.ConfirmSlow(m.lease)
-	}
 	return timing.Confirm(m.lease)
 }
 
@@ -617,7 +606,7 @@ func (m *Members) Receivers(now time.Time) []string {
 	}
 	return m.namesOf(func(p *peer) bool {
 		until := timing.ConfirmSlow(m.lease)
-		if p.quick && 2*reachable >= all {
+		if 2*reachable >= all {
 			until = timing.Confirm(m.lease)
 		}
 		return m.silent(now, p) < until && !p.gone

@@ -263,7 +263,6 @@ func TestReceiversWithSilentNodes(t *testing.T) {
 		{"one of three", []*Heartbeat{c}, 3500 * time.Millisecond, []*Heartbeat{b}},
 		{"two of three may reach each other", nil, 6 * time.Second, []*Heartbeat{b, c}},
 		{"two of four", []*Heartbeat{d}, 3500 * time.Millisecond, []*Heartbeat{b, c}},
-		{"older version", []*Heartbeat{c}, 6 * time.Second, []*Heartbeat{{Origin: b.Origin, Version: 1}}},
 	} {
 		m := NewMembers(Origin{"a", 1}, lease, at(0))
 		for _, x := range append(s.gone, s.alive...) {

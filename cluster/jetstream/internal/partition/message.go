@@ -165,8 +165,7 @@ func (Alone) Name() string { return "alone" }
 type Import struct {
 	push.AccountRemoved
 	Registrations []push.Registration
-	// Revival selects disabled registrations to enable again. Earlier versions
-	// of this program ignore it.
+	// Revival selects disabled registrations to enable again.
 	Revival push.Revival
 }
 
@@ -264,10 +263,6 @@ func (r *reader) done() error {
 }
 
 // archived is the encoding of both ArchiveAdded and RoomMessage.
-//
-// Earlier versions of this program do not know RoomMessage. They read it as an
-// ArchiveAdded and ignore the fields that they do not know. ArchiveAdded is the
-// most similar event, because it notifies devices without a session.
 type archived struct {
 	Account string
 	Stanza  push.Stanza

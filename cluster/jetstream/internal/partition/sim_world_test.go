@@ -415,7 +415,7 @@ func (w *simWorld) Show(out *Out, replayed bool) {
 			if o != w.n && o.up {
 				waiting++
 				once := false
-				w.tell(o, a, has, rev, s.now.Add(w.n.members.ConfirmTimeout(o.name)), func() {
+				w.tell(o, a, has, rev, s.now.Add(w.n.members.ConfirmTimeout()), func() {
 					if !once {
 						once = true
 						heard()

@@ -19,8 +19,7 @@ import (
 // stanza and each registration. Every owner then uses the same answers.
 //
 // An owner asks the Vetoer itself only if the event has no answers for a
-// registration. Either a node with an earlier version has accepted the event,
-// or that node did not know the registration yet.
+// registration, because the node that accepted it did not know that one yet.
 
 // vetoFunc is the type of [push.Facts.Veto].
 type vetoFunc = func(r *push.Registration, st push.Stanza) string
@@ -46,7 +45,7 @@ type Veto struct {
 const maxVetoes = 1024
 
 // Vetted is an event together with its Vetoes. It is encoded as that event with
-// one more field, which earlier versions of this program ignore.
+// one more field.
 type Vetted struct {
 	push.Event
 	Vetoes *Vetoes

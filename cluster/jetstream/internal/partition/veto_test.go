@@ -85,11 +85,3 @@ func TestVetoOfStanzaWithoutID(t *testing.T) {
 	require.True(t, ok)
 	assert.Equal(t, 1, n.Count)
 }
-
-// Earlier versions read the fields of an event without looking for Vetoes.
-func TestEarlierVersionIgnoresVetoes(t *testing.T) {
-	ev := fromRomeo("spam")
-	r := &reader{b: AppendEvent(nil, vetted(ev))}
-	assert.Equal(t, ev, r.eventFields(r.name()))
-	assert.NoError(t, r.done())
-}
