@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -58,15 +57,9 @@ func TestConfigFields(t *testing.T) {
 	})
 }
 
-// TestNilPointerAsEngine gives New a value with which earlier versions have
-// started.
 func TestNilPointerAsEngine(t *testing.T) {
-	var logged strings.Builder
-	defer log.SetOutput(log.Writer())
-	log.SetOutput(&logged)
 	_, err := pushhttp.New(pushhttp.Config{Engine: (*push.Engine)(nil), LoopbackDevelopment: true})
-	require.NoError(t, err)
-	require.Contains(t, logged.String(), "WARN pushhttp: Config.Engine")
+	require.ErrorContains(t, err, "Config.Engine is nil")
 }
 
 // TestHistoryFields records events with each value of each field of

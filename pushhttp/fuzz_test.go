@@ -16,7 +16,7 @@ import (
 // FuzzPages requests pages with any path, query and account, and checks that
 // names and IDs appear only as text.
 func FuzzPages(f *testing.F) {
-	f.Add("account", "jid=juliet@example.com&only=no&from=2026-01-01T00:00&before=7",
+	f.Add("account", "jid=juliet@example.com&only=untold&from=2026-01-01T00:00&before=7",
 		"juliet@example.com", "m1", "item-not-found")
 	f.Add("story", "jid=<script>&stanza=<script>", "<script>", "<script>", `"><script>`)
 	f.Add("story", "jid=a&event=18446744073709551615&publish=x", "a", "\xff", "\x00")

@@ -74,44 +74,34 @@ type Config struct {
 	Roots *x509.CertPool
 }
 
-// check returns an error that lists all faults of cfg, or nil. It only warns of
-// the faults with which earlier versions have started.
+// check returns an error that lists all faults of cfg, or nil.
 func (cfg *Config) check() error {
 	var errs []error
 	bad := func(format string, args ...any) {
 		errs = append(errs, fmt.Errorf("webpush: Config."+format, args...))
 	}
-	if cfg.Next == nil {
+	if cfg.Next == nil || hostcall.IsNil(cfg.Next) {
 		bad("Next is nil; set it to the Publisher for all other registrations")
-	} else if hostcall.IsNil(cfg.Next) {
-		warnOfConfig("Next holds a nil %T, so only browsers are notified", cfg.Next)
 	}
-	if cfg.Key == nil {
-		bad("Key is nil; KeyFile makes a key and keeps it")
-	} else if len(cfg.Key.private) == 0 {
-		warnOfConfig("Key is empty, so browsers cannot subscribe; " +
-			"make it with KeyFile, ParseKey or GenerateKey")
+	if cfg.Key == nil || len(cfg.Key.private) == 0 {
+		bad("Key is nil or empty; KeyFile makes a key and keeps it")
 	}
 	const contactFault = "Contact is %.80q; set it to an address like mailto:admin@example.com " +
 		"or https://example.com/contact, without spaces or angle brackets"
-	if u, err := url.Parse(cfg.Contact); err != nil || u.Scheme != "mailto" && u.Scheme != "https" {
+	if !crypt.ValidContact(cfg.Contact) {
 		bad(contactFault, cfg.Contact)
-	} else if !crypt.ValidContact(cfg.Contact) {
-		warnOfConfig(contactFault, cfg.Contact)
 	} else if crypt.IsLocalContact(cfg.Contact) {
-		warnOfConfig("Contact is %.80q; Apple refuses an address at a local name, "+
-			"so Safari is not notified", cfg.Contact)
+		slog.Warn("webpush: Config.Contact is at a local name, which Apple refuses, "+
+			"so Safari is not notified", "contact", cfg.Contact)
 	}
 	for _, s := range cfg.Services {
-		if s == "" || strings.ContainsAny(s, "/@ ") {
-			bad("Services has %.80q, which is not a host such as push.example.net", s)
-		} else if why := checkService(s); why != "" {
-			warnOfConfig("Services has %.80q, %s; it allows nothing", s, why)
+		if why := checkService(s); why != "" {
+			bad("Services has %.80q, %s", s, why)
 		}
 	}
 	for _, n := range cfg.Networks {
 		if !n.IsValid() {
-			warnOfConfig("Networks has a prefix that is not valid; it allows nothing")
+			bad("Networks has a prefix that is not valid")
 		}
 	}
 	if cfg.Proxy != nil && !isProxy(cfg.Proxy) {
@@ -119,10 +109,6 @@ func (cfg *Config) check() error {
 		bad("Proxy is not an address like http://proxy.example.com:3128")
 	}
 	return errors.Join(errs...)
-}
-
-func warnOfConfig(format string, args ...any) {
-	slog.Warn("webpush: Config." + fmt.Sprintf(format, args...))
 }
 
 // isProxy reports whether u can be the address of an HTTP proxy.

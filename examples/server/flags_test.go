@@ -42,12 +42,9 @@ var flagValues = map[string]struct {
 	"record":           {nil, map[string]string{"/dev/null/x": "not a directory"}},
 	"ack-delay":        {[]string{"0", "-1s", "1000000h"}, map[string]string{"30": "invalid value"}},
 	"resume-timeout":   {[]string{"0", "-1s", "1000000h"}, map[string]string{"x": "invalid"}},
-	"max-resume":       {[]string{"0", "-1s", "1000000h"}, map[string]string{"x": "invalid"}},
-	"max-errors":       {[]string{"0", "1000000"}, map[string]string{"no": "invalid value", "-1": "cannot be off"}},
 	"policy":           {[]string{"max_resume=3d", "Services=a.example:20s"}, map[string]string{"max-resum=1h": "MaxResume", "delay=30": "unit", "wake-before=9d": "not shorter"}},
 	"policy-file":      {nil, map[string]string{"/dev/null/x": "not a directory", "main.go": "main.go: line 1"}},
 	"strangers":        {[]string{"0", "-1", "1000000"}, map[string]string{"x": "invalid"}},
-	"min-interval":     {[]string{"0", "-1s", "1000000h"}, map[string]string{"x": "invalid"}},
 	"webpush-contact":  {nil, map[string]string{"x": "Config.Contact"}},
 	"webpush-key":      {nil, map[string]string{"/dev/null/x": "not a directory"}},
 	"webpush-service":  {[]string{"push.example.net"}, map[string]string{"https://push.example.net": "Config.Services"}},
@@ -126,15 +123,12 @@ func TestFlags(t *testing.T) {
 }
 
 // TestPolicyFlags checks that later flags override earlier ones and the
-// environment, and that the older flags have kept their meaning.
+// environment.
 func TestPolicyFlags(t *testing.T) {
 	t.Setenv("PUSH_POLICY_MAX_ERRORS", "5")
 	for args, want := range map[string]push.Policy{
-		"":                                    {MaxErrors: 5},
-		"-policy max-errors=7 -max-resume 3d": {MaxErrors: 7, MaxResume: 72 * time.Hour},
-		"-max-errors 9 -policy MaxResume=1h -min-interval 1.5s": {MaxErrors: 9, MaxResume: time.Hour, MinInterval: 1500 * time.Millisecond},
-		"-max-errors 0 -max-resume 0s -min-interval 0":          {},
-		"-max-resume -1ns -min-interval -1ns":                   {MaxErrors: 5, MaxResume: -1, MinInterval: -1},
+		"": {MaxErrors: 5},
+		"-policy max-errors=7 -policy max-resume=3d": {MaxErrors: 7, MaxResume: 72 * time.Hour},
 	} {
 		o, err := parse(strings.Fields(args), io.Discard)
 		require.NoError(t, err, args)

@@ -92,8 +92,7 @@ type Server struct {
 // Start runs a server and connects to it inside the process.
 func Start(cfg Config) (*Server, error) {
 	if cfg.SyncEvery < 0 {
-		hostcall.Logger(cfg.Logger).Warn("embedded: Config.SyncEvery is negative, and counts as 0")
-		cfg.SyncEvery = 0
+		return nil, errors.New("embedded: Config.SyncEvery is negative; use 0 for the default")
 	}
 	temporary := ""
 	if cfg.Dir == "" {

@@ -43,7 +43,7 @@ func TestConfig(t *testing.T) {
 		"Routes":    {Refused: []any{[]string{"127.0.0.1:6333"}}},
 		"Secret":    {Works: []any{"", "a b", `"$%:@/ü`}},
 		"Sync":      {Works: []any{true}},
-		"SyncEvery": {Works: []any{-1, configtest.Least}},
+		"SyncEvery": {Refused: []any{-1, configtest.Least}},
 		"MaxBytes":  {},
 		"Wait":      {},
 		"Logger":    {Works: []any{nil, slog.New(slog.DiscardHandler), slog.New(brokenLog{slog.DiscardHandler})}},
