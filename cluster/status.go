@@ -5,7 +5,6 @@
 package cluster
 
 import (
-	"slices"
 	"time"
 )
 
@@ -156,6 +155,3 @@ func (s *Status) Share(node string) (n int) {
 	}
 	return n
 }
-
-// Alive reports whether a node is alive.
-func (s *Status) Alive(node string) bool { return slices.Contains(s.Nodes, node) }

@@ -407,15 +407,6 @@ func (s *Server) Conn() *nats.Conn {
 // listen.
 func (s *Server) URL() string { return s.s.ClientURL() }
 
-// ClusterAddr returns the address for other servers, or "" if this is a single
-// server.
-func (s *Server) ClusterAddr() string {
-	if a := s.s.ClusterAddr(); a != nil {
-		return a.String()
-	}
-	return ""
-}
-
 // Close stops the server. Close the Node first. If the server did not start,
 // Close does nothing.
 func (s *Server) Close() {

@@ -12,7 +12,7 @@ import (
 )
 
 func TestEventsAreComplete(t *testing.T) {
-	files, err := filepath.Glob("../*.go")
+	files, err := filepath.Glob("../../*.go")
 	require.NoError(t, err)
 	var source []byte
 	for _, file := range files {
@@ -26,7 +26,7 @@ func TestEventsAreComplete(t *testing.T) {
 		names = append(names, m[1])
 	}
 	require.Greater(t, len(names), 15)
-	assert.ElementsMatch(t, names, Events, "list each event in metrics/metrics.go")
+	assert.ElementsMatch(t, names, Events, "list each event in internal/metrics/metrics.go")
 	assert.Greater(t, len(Reasons()), 40)
 	assert.True(t, slices.IsSorted(Reasons()))
 }

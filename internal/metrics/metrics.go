@@ -1,4 +1,4 @@
-// Package metrics contains the code that the exporters in its submodules share.
+// Package metrics contains the code that the exporters share.
 package metrics
 
 import (
