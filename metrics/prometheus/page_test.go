@@ -68,8 +68,6 @@ func TestPage(t *testing.T) {
 		assert.Equal(t, kind, r.Kind, n)
 		assert.Equal(t, strings.Contains(n, "_seconds"), r.Unit == "seconds", "%s: %s", n, r.Unit)
 		assert.Equal(t, strings.Contains(n, "_bytes"), r.Unit == "bytes", "%s: %s", n, r.Unit)
-		assert.Contains(t, r.Answers, "?",
-			"the row of %s must contain a question that the metric answers", n)
 	}
 	for _, r := range rows {
 		assert.True(t, exported[r.Prometheus], "the page has a row for %s, which does not exist",

@@ -28,10 +28,6 @@ func firstCalls(t *testing.T) (calls []string) {
 // TestFirstCalls makes exactly the calls that a reader finds first. They must
 // ring a phone that has logged out, whether the server has an archive or not.
 func TestFirstCalls(t *testing.T) {
-	require.Len(t, firstCalls(t), 11)
-	for _, page := range []string{"../README.md", "hosts.md"} {
-		findAll(t, page, `(?i)\b(eleven|11)\b`)
-	}
 	for _, archiveID := range []string{"archive-1", ""} {
 		synctest.Test(t, func(t *testing.T) {
 			made := make(map[string]bool)

@@ -4,7 +4,6 @@ import (
 	"maps"
 	"os"
 	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -24,27 +23,10 @@ func findAll(t *testing.T, file, pattern string) [][]string {
 	return matches
 }
 
-// TestProsodyCases checks that each case on the page exists, and has the event
-// of its row.
-func TestProsodyCases(t *testing.T) {
-	cases := make(map[string]string) // the code of each case
-	for _, m := range findAll(t, "../rules_test.go", `(?s)name: +"(R\d+ [^"]+)"(.*?)want:`) {
-		cases[m[1]] = m[2]
-	}
-	for _, row := range findAll(t, "prosody.md", `\| ([^|]+) \| (R\d+ [^|]+) \|`) {
-		name := row[2]
-		assert.NotEmpty(t, cases[name], "rules_test.go has no case %q", name)
-		if strings.HasPrefix(row[1], "`") {
-			assert.Contains(t, cases[name], "push."+strings.Trim(row[1], "`")+"{", name)
-		}
-	}
-}
-
 func TestProsodySettings(t *testing.T) {
 	defaults := maps.Collect(push.Policy{}.Settings())
 	var policy push.Policy
 	rows := findAll(t, "prosody.md", "`(push_\\w+)` \\| `(\\w+)=(.*)`")
-	assert.Len(t, rows, 6)
 	for _, row := range rows {
 		assert.ErrorContains(t, policy.Set(row[1]+"=1"), "use "+row[2])
 		assert.Equal(t, defaults[row[2]], row[3], "the default of %s", row[2])

@@ -15,7 +15,6 @@ type Row struct {
 	OpenTelemetry string // name of the metric in OpenTelemetry
 	Kind, Unit    string
 	Labels        []string // sorted
-	Answers       string   // the question that the metric answers
 }
 
 // Attributes maps labels to OpenTelemetry attributes. If a label is not in the
@@ -60,7 +59,6 @@ func rowOf(cells []string) Row {
 		OpenTelemetry: name(cells[1]),
 		Kind:          cells[2],
 		Unit:          cells[3],
-		Answers:       cells[5],
 	}
 	for label := range strings.SplitSeq(cells[4], ", ") {
 		if label != "" {

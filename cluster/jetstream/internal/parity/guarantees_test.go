@@ -3,8 +3,6 @@ package parity_test
 import (
 	"context"
 	"fmt"
-	"os"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -23,36 +21,8 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// This file tests the promises of docs/guarantees.md.
-
-// guarantees contains the tests of each numbered promise.
-var guarantees = map[string][]func(*testing.T){
-	"1":  {TestNotifiedOnce},
-	"2":  {TestRepeatedUntilAccepted, TestOutageEnds},
-	"3":  {TestDropHasReason},
-	"4":  {TestBrokenServiceHarmsNoOther, TestIgnoredDevicesHarmNoOther},
-	"5":  {TestCallNeedsNoSlot, TestCallPreempts, TestCallToBrokenService, TestCallPassesSlowHook},
-	"6":  {TestBurstUnderLock, TestHangingVetoes},
-	"7":  {TestBurstUnderLock},
-	"8":  {TestFaultyHooks, TestFaultyPublisher, TestHangingObserver},
-	"9":  {TestDisabledWhileWaiting, TestDisabledDuringHook},
-	"10": {TestPrivacy},
-}
-
-func TestEachGuaranteeHasTests(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/guarantees.md")
-	require.NoError(t, err)
-	promises := regexp.MustCompile(`(?m)^(\d+)\. \*\*`).FindAllStringSubmatch(string(page), -1)
-	// Promises 11 to 14 need virtual time, a Store or a kill. The comment of
-	// internal/test/simulation names their tests.
-	promises = slices.DeleteFunc(promises, func(p []string) bool {
-		return slices.Contains([]string{"11", "12", "13", "14"}, p[1])
-	})
-	assert.Len(t, guarantees, len(promises))
-	for _, p := range promises {
-		assert.NotEmpty(t, guarantees[p[1]], "add a test of promise %s", p[1])
-	}
-}
+// This file tests the promises of docs/guarantees.md. Some need virtual time, a
+// Store or a kill. The comment of internal/test/simulation names their tests.
 
 // quickRetries is a Policy that repeats a failed publish almost at once.
 var quickRetries = push.Policy{

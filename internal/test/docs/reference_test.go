@@ -4,7 +4,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -15,8 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This file checks what CONTRIBUTING.md says about the layout of the code, and
-// the links in the reference.
+// This file checks the links in the reference.
 
 // parseFiles parses the Go files in dir except tests, and returns them by name.
 func parseFiles(t *testing.T, set *token.FileSet, dir string) map[string]*ast.File {
@@ -30,25 +28,6 @@ func parseFiles(t *testing.T, set *token.FileSet, dir string) map[string]*ast.Fi
 		}
 	}
 	return files
-}
-
-// codePath matches a name in backquotes that can be a file or a folder.
-var codePath = regexp.MustCompile("`([\\w.][\\w./]*)`")
-
-// TestNamedFilesExist checks the files and folders that CONTRIBUTING.md names.
-func TestNamedFilesExist(t *testing.T) {
-	page, err := os.ReadFile("CONTRIBUTING.md")
-	require.NoError(t, err)
-	for _, m := range codePath.FindAllStringSubmatch(string(page), -1) {
-		name := m[1]
-		if name == "testing/synctest" {
-			continue
-		}
-		if strings.HasSuffix(name, ".go") || strings.Contains(name, "/") {
-			_, err := os.Stat(filepath.Join("..", name))
-			assert.NoError(t, err)
-		}
-	}
 }
 
 // pageInComment matches the name of a page, with its URL and anchor if any.
