@@ -42,6 +42,7 @@ var faults = map[string]string{
 	"the limit is one too high":                           "the limit evicts the one enabled longest ago",
 	"disabled registrations are not evicted first":        "the limit evicts disabled registrations first",
 	"the new registration is never evicted":               "the limit can evict several, and the new one",
+	"all kinds share one limit":                           "the limit applies to each kind of registration",
 	"a limit of zero is used as one":                      "a limit below 1 means no limit",
 	"Update replaces the counters":                        "update adds to the counters",
 	"Update always replaces Failing":                      "update adds to the counters",
@@ -285,6 +286,9 @@ func (s *faulty) Enable(ctx context.Context, r push.Registration,
 		rs = clone(s.accounts[s.name(r.Account)])
 	}
 	evicted := push.Evict(s.judged(rs), s.limit(limit))
+	if s.is("all kinds share one limit") && limit > 0 && len(rs)-len(evicted) > limit {
+		evicted = append(evicted, rs[0].Key)
+	}
 	if !s.is("Enable evicts only for the limit") {
 		_, _, sameDevice := push.Enroll(before, r, 0)
 		evicted = append(evicted, sameDevice...)
