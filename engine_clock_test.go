@@ -33,7 +33,8 @@ func eachSkew(t *testing.T, veto Vetoer, test func(*testing.T, *skewedEngine)) {
 			}
 			var err error
 			e.Engine, err = New(Config{
-				Host: "example.com", Publisher: PublisherFunc(publish), Veto: veto,
+				Host: "example.com", Store: NewMemoryStore(),
+				Publisher: PublisherFunc(publish), Veto: veto,
 				Policy: Policy{CarryStanzas: true},
 			})
 			require.NoError(t, err)

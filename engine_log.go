@@ -229,9 +229,7 @@ func (h *hostCode) logDecision(number uint64, ev Event, d *Decision) {
 
 // warnOfStore logs if the Store cannot keep what the host probably expects.
 func (e *Engine) warnOfStore() {
-	if e.hasOwnStore {
-		e.warn("push: registrations will be lost in a restart", "", errNoStore)
-	} else if e.cfg.Keep == KeepAll && e.keeper == nil {
+	if e.cfg.Keep == KeepAll && e.keeper == nil {
 		e.misuses.add("store", errNoKeeper.Error())
 		e.warn("push: pending notifications will be lost in a restart", "", errNoKeeper)
 	}
@@ -246,11 +244,6 @@ func (h *hostCode) warnOfSettings(cfg *Config) {
 		h.warn("push: Web Push services may refuse the contact address", "", errNoContact)
 	}
 }
-
-// errNoStore is logged if Config.Store is nil. See docs/hosts.md for the
-// apps.
-var errNoStore = errors.New("push: Config.Store is nil; phones whose apps enable push only once, " +
-	"such as Siskin and Snikket, stay silent after a restart")
 
 // errNoKeeper is logged if Config.Keep cannot have an effect.
 var errNoKeeper = errors.New("push: Config.Keep is KeepAll, but Config.Store is not a Keeper; " +

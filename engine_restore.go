@@ -270,17 +270,14 @@ var errClaimed = errors.New("push: Config.Store is a Keeper that another open En
 	"first, or give each Engine its own Store, or one that is not a Keeper: " +
 	"struct{ push.Store }{store}")
 
-// claim records that e uses its Store, if it has one. It returns an error if
-// another open Engine with the same Host uses the Keeper, because both would
-// send the stored notifications and overwrite each other's snapshots.
+// claim records that e uses its Store. It returns an error if another open
+// Engine with the same Host uses the Keeper, because both would send the stored
+// notifications and overwrite each other's snapshots.
 //
 // claim cannot detect Engines of other processes. If several processes with one
 // Host share a database, the operator must separate them, for example with the
 // field Owner of sqlstore's Options.
 func (e *Engine) claim() error {
-	if e.hasOwnStore {
-		return nil
-	}
 	host := e.cfg.Host
 	storeClaims.Lock()
 	defer storeClaims.Unlock()

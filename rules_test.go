@@ -416,7 +416,11 @@ func TestBusinessRules(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				engine, err := push.New(push.Config{Host: "example.com", Publisher: pushService})
+				engine, err := push.New(push.Config{
+					Host:      "example.com",
+					Store:     push.NewMemoryStore(),
+					Publisher: pushService,
+				})
 				require.NoError(t, err)
 				defer engine.Close(t.Context())
 				for _, event := range slices.Concat(start, tt.before) {

@@ -10,7 +10,7 @@
 //	host, _, err := pushhost.New(push.Config{
 //		Host:      "example.com",
 //		Publisher: publisher,
-//		Store:     store, // see package store/sql; if nil, a restart forgets all phones
+//		Store:     store, // see package store/sql
 //		Logger:    slog.Default(),
 //		Strict:    true, // logs your mistakes while you develop
 //	}, push.New)

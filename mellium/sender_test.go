@@ -79,7 +79,11 @@ func newRig(t *testing.T, transport string) *rig {
 		negotiator(bindTo(addr)))
 	require.NoError(t, err)
 
-	r.host, _, err = pushhost.New(push.Config{Host: "example.com", Publisher: &r.publisher}, push.New)
+	r.host, _, err = pushhost.New(push.Config{
+		Host:      "example.com",
+		Store:     push.NewMemoryStore(),
+		Publisher: &r.publisher,
+	}, push.New)
 	require.NoError(t, err)
 	r.Session = &mellium.Session{Stream: x, JID: addr}
 	r.Push = r.host.Open(pushhost.Client{JID: addr.String()})

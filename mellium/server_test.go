@@ -438,6 +438,7 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		return err
 	}
 	config := push.Config{Host: pushtest.Host, Publisher: router, Strict: true}
+	config.Store = push.NewMemoryStore()
 	if b.habit == "vetoes after a forgery" {
 		config.Veto = s
 	}

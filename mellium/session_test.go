@@ -86,7 +86,7 @@ func TestAnswersDoNotOvertake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
 		host, _, err := pushhost.New(push.Config{
-			Host: "example.com", Publisher: mellium.Publisher{},
+			Host: "example.com", Store: push.NewMemoryStore(), Publisher: mellium.Publisher{},
 		}, push.New)
 		require.NoError(t, err)
 		defer host.Close(t.Context())
@@ -122,7 +122,8 @@ func TestReportsInStreamOrder(t *testing.T) {
 			}
 		}}
 		host, _, err := pushhost.New(push.Config{
-			Host: "example.com", Publisher: mellium.Publisher{}, Observer: observer,
+			Host: "example.com", Store: push.NewMemoryStore(),
+			Publisher: mellium.Publisher{}, Observer: observer,
 		}, push.New)
 		require.NoError(t, err)
 		s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
@@ -259,7 +260,11 @@ func TestEndOfStream(t *testing.T) {
 				rang.Store(true)
 				return nil
 			})
-			host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: ring}, push.New)
+			host, _, err := pushhost.New(push.Config{
+				Host:      "example.com",
+				Store:     push.NewMemoryStore(),
+				Publisher: ring,
+			}, push.New)
 			require.NoError(t, err)
 			s := &mellium.Session{JID: jid.MustParse("juliet@example.com/phone")}
 			s.Push = host.Open(pushhost.Client{JID: s.JID.String()})
@@ -513,7 +518,11 @@ func TestServeReadsWhileItWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, far := newSession(t)
 		ring := new(double.Publisher)
-		host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: ring}, push.New)
+		host, _, err := pushhost.New(push.Config{
+			Host:      "example.com",
+			Store:     push.NewMemoryStore(),
+			Publisher: ring,
+		}, push.New)
 		require.NoError(t, err)
 		defer host.Close(t.Context())
 		s.Push = host.Open(pushhost.Client{JID: s.JID.String()})

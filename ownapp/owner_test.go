@@ -110,6 +110,7 @@ func TestClusterWithHoldersNeedsNoStore(t *testing.T) {
 		s.cfg.Store = nil
 		s.cfg.Logger = slog.New(slog.NewTextHandler(&w.log, nil))
 		join := func(cfg push.Config) (node, error) {
+			cfg.Store = push.NewMemoryStore() // stands for the cluster's own storage
 			engine, err := push.New(cfg)
 			return node{engine}, err
 		}

@@ -176,8 +176,14 @@ func inWorld(t *testing.T, test func(*testing.T, *world), change ...func(*setup)
 		for _, f := range change {
 			f(&s)
 		}
+		start := func(cfg push.Config) (*push.Engine, error) {
+			if cfg.Store == nil {
+				cfg.Store = push.NewMemoryStore() // stands for a cluster's own storage
+			}
+			return push.New(cfg)
+		}
 		var err error
-		w.host, w.engine, w.devices, err = Start(s.own, s.cfg, push.New)
+		w.host, w.engine, w.devices, err = Start(s.own, s.cfg, start)
 		require.NoError(t, err)
 		w.publisher = w.devices.publisher
 		t.Cleanup(func() {

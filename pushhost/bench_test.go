@@ -27,7 +27,11 @@ var benchMessage = []byte(
 // connected returns a connected session with stream management and push.
 func connected(tb testing.TB) (*pushhost.Host, *pushhost.Session) {
 	accept := push.PublisherFunc(func(context.Context, *push.Notification) error { return nil })
-	host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: accept}, push.New)
+	host, _, err := pushhost.New(push.Config{
+		Host:      "example.com",
+		Store:     push.NewMemoryStore(),
+		Publisher: accept,
+	}, push.New)
 	require.NoError(tb, err)
 	tb.Cleanup(func() { require.NoError(tb, host.Close(context.Background())) })
 	s := host.Open(pushhost.Client{JID: "juliet@example.com/phone"})

@@ -69,7 +69,11 @@ func ExampleNew_severalDomains() {
 		rs.reply(from, fmt.Appendf(nil, `<iq type="result" from=%q id=%q/>`, to, sent.MessageID))
 		return nil
 	}
-	host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: rs}, push.New)
+	host, _, err := pushhost.New(push.Config{
+		Host:      "example.com",
+		Store:     push.NewMemoryStore(),
+		Publisher: rs,
+	}, push.New)
 	if err != nil {
 		log.Fatal(err)
 	}

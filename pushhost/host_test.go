@@ -116,6 +116,7 @@ func (e slowElement) TokenReader() xml.TokenReader {
 
 func TestNewRefusesNilHook(t *testing.T) {
 	cfg := push.Config{Host: "example.com", Publisher: new(double.Publisher), Chats: chatsFunc(nil)}
+	cfg.Store = push.NewMemoryStore()
 	_, _, err := pushhost.New(cfg, push.New)
 	require.ErrorContains(t, err, "Config.Chats holds a nil")
 }

@@ -721,7 +721,7 @@ func TestSessionsAreRepaired(t *testing.T) {
 		var down atomic.Bool
 		var err error
 		w.Host, _, err = pushhost.New(push.Config{
-			Host: "example.com", Publisher: &w.service,
+			Host: "example.com", Store: push.NewMemoryStore(), Publisher: &w.service,
 			Policy: push.Policy{DoNotDisturbAllDevices: true},
 		}, func(cfg push.Config) (engineFunc, error) {
 			w.engine, err = push.New(cfg)

@@ -74,7 +74,8 @@ func TestReplyToOwnLineIsReplayed(t *testing.T) {
 		defer recorder.Close()
 		w := &world{T: t}
 		w.cfg = push.Config{
-			Host: "example.com", Publisher: &w.service,
+			Store: push.NewMemoryStore(),
+			Host:  "example.com", Publisher: &w.service,
 			Observer: recorder.Observer(), Chats: publicChats,
 		}
 		w.start()

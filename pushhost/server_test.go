@@ -67,7 +67,8 @@ func newServer(t testing.TB, b build, strict bool, service func([]byte) [][]byte
 		return nil
 	}
 	cfg := push.Config{
-		Host: pushtest.Host, Publisher: router, Strict: strict, Logger: s.log.logger(),
+		Store: push.NewMemoryStore(),
+		Host:  pushtest.Host, Publisher: router, Strict: strict, Logger: s.log.logger(),
 	}
 	if b.hidesRequest {
 		cfg.Veto = noRequests{}

@@ -93,7 +93,7 @@ func inWorld(t *testing.T, cfg push.Config, test func(w *world)) {
 // the events are not recorded.
 func withoutStrict(t *testing.T, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{T: t, cfg: push.Config{Host: "example.com"}}
+		w := &world{T: t, cfg: push.Config{Host: "example.com", Store: push.NewMemoryStore()}}
 		w.cfg.Publisher = &w.service
 		w.start()
 		defer w.Close(t.Context())

@@ -33,7 +33,8 @@ func TestCluster(t *testing.T) {
 		},
 	}
 	e, err := push.New(push.Config{
-		Host: "example.com",
+		Host:  "example.com",
+		Store: push.NewMemoryStore(),
 		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 			return nil
 		}),

@@ -49,8 +49,9 @@ func TestDownload(t *testing.T) {
 						},
 					}
 					e, err := push.New(push.Config{
-						Host: "example.com", Observer: push.Observers(h.Observer(), watch),
-						Veto: no{},
+						Host: "example.com", Store: push.NewMemoryStore(),
+						Observer: push.Observers(h.Observer(), watch),
+						Veto:     no{},
 						Policy: push.Policy{
 							Delay: 300 * time.Millisecond, RetryMin: 500 * time.Millisecond,
 							MinInterval: -1 + time.Duration(round)*2, Expire: 30 * time.Second,

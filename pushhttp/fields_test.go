@@ -78,7 +78,7 @@ func TestHistoryFields(t *testing.T) {
 // pinged returns an Engine that has handled some events.
 func pinged(t *testing.T, h *pushhttp.History) *push.Engine {
 	e, err := push.New(push.Config{
-		Host: "example.com", Observer: h.Observer(),
+		Host: "example.com", Store: push.NewMemoryStore(), Observer: h.Observer(),
 		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 			return nil
 		}),

@@ -27,7 +27,8 @@ func FuzzPages(f *testing.F) {
 		}
 		h := NewHistory(HistoryConfig{Lines: 64, PerAccount: 32})
 		e, err := push.New(push.Config{
-			Host: "example.com",
+			Host:  "example.com",
+			Store: push.NewMemoryStore(),
 			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 				return nil
 			}),

@@ -54,7 +54,8 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 		const account, service = "private@example.com", "private@example.org/private"
 		h := NewHistory(HistoryConfig{})
 		e, err := push.New(push.Config{
-			Host: "example.com", Observer: h.Observer(), Veto: talkative{},
+			Host: "example.com", Store: push.NewMemoryStore(),
+			Observer: h.Observer(), Veto: talkative{},
 			Policy: push.Policy{MaxRegistrations: 9, MaxErrors: 1},
 			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 				switch kind, _, _ := strings.Cut(n.Node, " "); kind {

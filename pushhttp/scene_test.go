@@ -60,7 +60,12 @@ func newScene(t *testing.T, cfg Config, publish push.PublisherFunc) *scene {
 	if publish == nil {
 		publish = func(context.Context, *push.Notification) error { return nil }
 	}
-	e, err := push.New(push.Config{Host: "example.com", Publisher: publish, Observer: h.Observer()})
+	e, err := push.New(push.Config{
+		Host:      "example.com",
+		Store:     push.NewMemoryStore(),
+		Publisher: publish,
+		Observer:  h.Observer(),
+	})
 	require.NoError(t, err)
 	cfg.Engine, cfg.History = e, h
 	if cfg.Authorize == nil && !cfg.LoopbackDevelopment {
@@ -183,6 +188,9 @@ func startWith(t *testing.T, cfg push.Config) *scene {
 	cfg.Observer = push.Observers(h.Observer(), cmp.Or(cfg.Observer, new(push.Observer)))
 	if cfg.Publisher == nil {
 		cfg.Publisher = failWith(nil)
+	}
+	if cfg.Store == nil {
+		cfg.Store = push.NewMemoryStore()
 	}
 	e, err := push.New(cfg)
 	require.NoError(t, err)

@@ -60,7 +60,11 @@ func TestAccountFillsStream(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
-				host, _, err := pushhost.New(push.Config{Host: home, Publisher: w.home()}, push.New)
+				host, _, err := pushhost.New(push.Config{
+					Host:      home,
+					Store:     push.NewMemoryStore(),
+					Publisher: w.home(),
+				}, push.New)
 				require.NoError(w, err)
 				var rang atomic.Bool
 				w.remote(service).answerWith(func(e element) [][]byte {
@@ -330,7 +334,11 @@ func TestAccountBreaksService(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				l := w.home()
-				host, _, err := pushhost.New(push.Config{Host: home, Publisher: l}, push.New)
+				host, _, err := pushhost.New(push.Config{
+					Host:      home,
+					Store:     push.NewMemoryStore(),
+					Publisher: l,
+				}, push.New)
 				require.NoError(w, err)
 				var rang atomic.Bool
 				w.remote(service).answerWith(func(e element) [][]byte {
@@ -403,6 +411,7 @@ func playCrowd(w *world, seed uint64) {
 	l, r := w.home(), w.remote(service)
 	r.answerWith(pickyService(w, rand.New(rand.NewPCG(seed, 1))))
 	cfg := push.Config{Host: home, Publisher: l, Policy: push.Policy{IncludeBody: true}}
+	cfg.Store = push.NewMemoryStore()
 	host, _, err := pushhost.New(cfg, push.New)
 	require.NoError(w, err)
 	c := &crowd{Rand: rand.New(rand.NewPCG(seed, 0)), link: l, host: host}

@@ -362,7 +362,11 @@ func (s *server) story(t *testing.T, site *site, way string) {
 	assert.Contains(t, string(reply), `id="c1"><command `)
 	assert.Contains(t, string(reply), ">a&amp;b for "+account+"/phone</note>")
 
-	host, _, err := pushhost.New(push.Config{Host: site.domain, Publisher: site}, push.New)
+	host, _, err := pushhost.New(push.Config{
+		Host:      site.domain,
+		Store:     push.NewMemoryStore(),
+		Publisher: site,
+	}, push.New)
 	require.NoError(t, err)
 	defer host.Close(t.Context())
 	phone := host.Open(pushhost.Client{JID: account + "/phone"})
@@ -520,6 +524,7 @@ func (s *server) closedWayBack(t *testing.T) {
 	}
 	outcomes := make(chan outcome, 100)
 	cfg := push.Config{Host: site.domain, Publisher: site}
+	cfg.Store = push.NewMemoryStore()
 	cfg.Observer = &push.Observer{Replied: func(
 		_ time.Time, _ *push.Notification, reply push.Reply, r push.Result, took time.Duration,
 	) {

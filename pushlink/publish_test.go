@@ -311,7 +311,11 @@ func TestCheck(t *testing.T) {
 // that cannot be reached, and then starts the service.
 func TestOutageDisablesNothing(t *testing.T) {
 	inWorld(t, func(w *world) {
-		host, _, err := pushhost.New(push.Config{Host: home, Publisher: w.home()}, push.New)
+		host, _, err := pushhost.New(push.Config{
+			Host:      home,
+			Store:     push.NewMemoryStore(),
+			Publisher: w.home(),
+		}, push.New)
 		require.NoError(w, err)
 		defer host.Close(w.Context())
 		phone := host.Open(pushhost.Client{JID: juliet + "/phone"})

@@ -165,6 +165,7 @@ func TestClosedWayBackWithEngine(t *testing.T) {
 		r := w.remote(service)
 		r.addFirewall()
 		cfg := push.Config{Host: home, Publisher: w.home()}
+		cfg.Store = push.NewMemoryStore()
 		cfg.Policy.ServiceInFlight = 4
 		host, _, err := pushhost.New(cfg, push.New)
 		require.NoError(w, err)

@@ -43,7 +43,11 @@ type server struct {
 }
 
 func newServer(publisher push.Publisher) *server {
-	host, _, err := pushhost.New(push.Config{Host: pushtest.Host, Publisher: publisher}, push.New)
+	host, _, err := pushhost.New(push.Config{
+		Host:      pushtest.Host,
+		Store:     push.NewMemoryStore(),
+		Publisher: publisher,
+	}, push.New)
 	if err != nil {
 		log.Fatal(err)
 	}

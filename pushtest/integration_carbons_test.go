@@ -43,7 +43,11 @@ func TestServerWithoutCopiesGetsNoHint(t *testing.T) {
 // sendCopy. It returns the failures.
 func playCopy(t *testing.T, sendCopy func(*carbonSession, string), cfg ClientConfig) string {
 	start := func(t testing.TB, _ func([]byte) [][]byte) Server {
-		host, _, err := pushhost.New(push.Config{Host: Host, Publisher: new(Recorder)}, push.New)
+		host, _, err := pushhost.New(push.Config{
+			Host:      Host,
+			Store:     push.NewMemoryStore(),
+			Publisher: new(Recorder),
+		}, push.New)
 		require.NoError(t, err)
 		t.Cleanup(func() { host.Close(context.Background()) })
 		server := &carbonServer{host: host, sendCopy: sendCopy}

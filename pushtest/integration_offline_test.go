@@ -252,7 +252,11 @@ func newOfflineServer(t testing.TB, h offlineHabits, service func([]byte) [][]by
 		return nil
 	}}
 	var err error
-	s.host, _, err = pushhost.New(push.Config{Host: Host, Publisher: s.router}, push.New)
+	s.host, _, err = pushhost.New(push.Config{
+		Host:      Host,
+		Store:     push.NewMemoryStore(),
+		Publisher: s.router,
+	}, push.New)
 	require.NoError(t, err)
 	t.Cleanup(s.stop)
 	return s

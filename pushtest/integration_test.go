@@ -64,7 +64,7 @@ func newServer(t testing.TB, service func([]byte) [][]byte, mistake string) *ser
 func (s *server) start() {
 	var err error
 	if s.engine, err = push.New(push.Config{
-		Host: Host, Publisher: s.router, Strict: true,
+		Host: Host, Store: push.NewMemoryStore(), Publisher: s.router, Strict: true,
 	}); err != nil {
 		s.Fatal(err)
 	}

@@ -34,8 +34,9 @@ func replayHost(t *testing.T, play func(*pushhost.Host)) (differences []string, 
 		require.NoError(t, err)
 		accept := func(context.Context, *push.Notification) error { return nil }
 		host, _, err := pushhost.New(push.Config{
-			Host: "example.com", Publisher: push.PublisherFunc(accept),
-			Observer: recorder.Observer(), Logger: slog.New(slog.DiscardHandler),
+			Host: "example.com", Store: push.NewMemoryStore(),
+			Publisher: push.PublisherFunc(accept),
+			Observer:  recorder.Observer(), Logger: slog.New(slog.DiscardHandler),
 		}, push.New)
 		require.NoError(t, err)
 		phone := host.Open(pushhost.Client{JID: "juliet@example.com/phone"})

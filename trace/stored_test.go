@@ -80,6 +80,7 @@ func writeStoredRecording(t *testing.T, dir string) {
 		policy := push.Policy{ExpireUrgent: 5 * time.Second, ExpireImportant: 45 * time.Second}
 		e, err := push.New(push.Config{
 			Host:      "example.com",
+			Store:     push.NewMemoryStore(),
 			Policy:    policy,
 			Publisher: push.PublisherFunc(publish),
 			Observer:  rec.Observer(),

@@ -173,7 +173,9 @@ func drive(b *testing.B, goroutines int, t func(i int) taker) {
 // an append to the log. In the mode "wait", each caller waits for the Decision.
 func BenchmarkEvents(b *testing.B) {
 	b.Run("engine", func(b *testing.B) {
-		e, err := push.New(silent)
+		cfg := silent
+		cfg.Store = push.NewMemoryStore()
+		e, err := push.New(cfg)
 		require.NoError(b, err)
 		live(b, func(int) taker { return e })
 		used := testenv.ProcessorTime(b)

@@ -324,7 +324,8 @@ func TestDifferential(t *testing.T) {
 			}
 			one, three := verdicts{raised: raised}, verdicts{raised: raised}
 			e, err := push.New(push.Config{
-				Host: "example.com", Publisher: acceptAll, Policy: policy, Observer: one.observer(),
+				Host: "example.com", Store: push.NewMemoryStore(),
+				Publisher: acceptAll, Policy: policy, Observer: one.observer(),
 			})
 			require.NoError(t, err)
 			playOnEngine(t, events, e)

@@ -119,7 +119,7 @@ func recordedEngine(t *testing.T, dir string) (*push.Engine, *trace.Recorder) {
 	rec, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
 	require.NoError(t, err)
 	e, err := push.New(push.Config{
-		Host: "example.com", Observer: rec.Observer(),
+		Host: "example.com", Store: push.NewMemoryStore(), Observer: rec.Observer(),
 		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 			return nil
 		}),

@@ -27,6 +27,7 @@ func main() {
 	ctx := context.Background()
 	engine, err := push.New(push.Config{
 		Host:      "example.com",
+		Store:     push.NewMemoryStore(),
 		Publisher: push.PublisherFunc(publish),
 	})
 	if err != nil {

@@ -32,8 +32,9 @@
 //
 // The program takes the steps of [the guide], with these exceptions:
 //
-//   - It has no Store. After a restart, a phone is silent until its app enables
-//     push again. Only a restart changes an account, so SignOut is not needed.
+//   - Its Store is in memory. After a restart, a phone is silent until its app
+//     enables push again. Only a restart changes an account, so SignOut is not
+//     needed.
 //   - It keeps offline messages only in memory, and accepts messages while it
 //     stops. A stop loses them, even if a phone has rung for them. They get no
 //     <delay/>, so a client shows the time of its login.

@@ -65,6 +65,7 @@ func (s *server) check(ctx context.Context, service string) {
 func (s *server) startPush(publisher push.Publisher, p push.Policy) error {
 	host, _, err := pushhost.New(push.Config{
 		Host:      s.domain.String(),
+		Store:     push.NewMemoryStore(),
 		Publisher: publisher,
 		Policy:    p,
 		Logger:    slog.Default(),

@@ -123,6 +123,7 @@ func TestDemoReplays(t *testing.T) {
 	// contain the policy of the first one.
 	other, err := push.New(push.Config{
 		Host:      "localhost",
+		Store:     push.NewMemoryStore(),
 		Publisher: new(double.Publisher),
 	})
 	require.NoError(t, err)

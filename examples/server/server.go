@@ -148,7 +148,8 @@ type Config struct {
 	StrangersPerAddress int
 	// Policy is the policy of the push Engine.
 	Policy push.Policy
-	// Store stores the push registrations. If nil, they are in memory.
+	// Store stores the push registrations. If nil, they are in memory, as the
+	// accounts are without Data.
 	Store push.Store
 	// Data is the folder for data that must survive a restart. If empty, the
 	// data is in memory.

@@ -58,7 +58,7 @@ func newObservedModule(t *testing.T, o *push.Observer) (*Module, *remote) {
 	m, err := New(Server{
 		Hosts: hosts, Router: r, Components: component.NewComponents(nil, hooks, log),
 		Queues: streamqueue.NewQueueMap(), Hooks: hooks, Logger: log,
-	}, Config{Push: push.Config{Strict: true, Observer: o}})
+	}, Config{Push: push.Config{Store: push.NewMemoryStore(), Strict: true, Observer: o}})
 	require.NoError(t, err)
 	require.NoError(t, m.Start(t.Context()))
 	// The test's context ends before its cleanups run.
@@ -239,7 +239,8 @@ func TestStreamPanicsInTimer(t *testing.T) {
 	require.NoError(t, err)
 	synctest.Test(t, func(t *testing.T) {
 		var log double.Log
-		m, err := New(Server{Hosts: hosts, Logger: kitlog.NewLogfmtLogger(&log)}, Config{})
+		cfg := Config{Push: push.Config{Store: push.NewMemoryStore()}}
+		m, err := New(Server{Hosts: hosts, Logger: kitlog.NewLogfmtLogger(&log)}, cfg)
 		require.NoError(t, err)
 		m.sessions.mu.Lock()
 		m.requestAck(&session{stream: &brokenStream{}})

@@ -39,7 +39,7 @@ func TestTelemetry(t *testing.T) {
 		require.NoError(t, err)
 		tries := 0
 		e, err := push.New(push.Config{
-			Host: "example.com", Observer: tel.Observer(),
+			Host: "example.com", Store: push.NewMemoryStore(), Observer: tel.Observer(),
 			Publisher: push.PublisherFunc(func(_ context.Context, n *push.Notification) error {
 				time.Sleep(10 * time.Millisecond)
 				if tries++; n.Service == "push.example.net" && tries == 1 {
@@ -136,7 +136,8 @@ func TestSecrets(t *testing.T) {
 		})
 		require.NoError(t, err)
 		e, err := push.New(push.Config{
-			Host: "example.com", Observer: tel.Observer(), Publisher: double.Quoting,
+			Host: "example.com", Store: push.NewMemoryStore(),
+			Observer: tel.Observer(), Publisher: double.Quoting,
 			Policy: push.Policy{IncludeSender: true, IncludeBody: true},
 		})
 		require.NoError(t, err)
@@ -164,7 +165,7 @@ func TestHandleParentSpan(t *testing.T) {
 		tel, err := New(Config{Tracer: tracer})
 		require.NoError(t, err)
 		e, err := push.New(push.Config{
-			Host: "example.com", Observer: tel.Observer(),
+			Host: "example.com", Store: push.NewMemoryStore(), Observer: tel.Observer(),
 			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 				return nil
 			}),
@@ -260,7 +261,8 @@ func TestPublishesThatFail(t *testing.T) {
 		})
 		require.NoError(t, err)
 		e, err := push.New(push.Config{
-			Host: "example.com", Observer: tel.Observer(), Veto: vetoer{},
+			Host: "example.com", Store: push.NewMemoryStore(),
+			Observer: tel.Observer(), Veto: vetoer{},
 			Publisher: push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
 				switch n.Service {
 				case "dead.example":
@@ -341,7 +343,7 @@ func TestUnusableEvents(t *testing.T) {
 	tel, err := New(Config{Tracer: tracer})
 	require.NoError(t, err)
 	e, err := push.New(push.Config{
-		Host: "example.com", Observer: tel.Observer(),
+		Host: "example.com", Store: push.NewMemoryStore(), Observer: tel.Observer(),
 		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 			return nil
 		}),
@@ -396,7 +398,7 @@ func TestConfig(t *testing.T) {
 			return err
 		}
 		e, err := push.New(push.Config{
-			Host: "example.com", Observer: tel.Observer(),
+			Host: "example.com", Store: push.NewMemoryStore(), Observer: tel.Observer(),
 			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 				return nil
 			}),
@@ -443,7 +445,7 @@ func testTracerThatHangs(t *testing.T) {
 	})
 	require.NoError(t, err)
 	e, err := push.New(push.Config{
-		Host: "example.com", Observer: tel.Observer(),
+		Host: "example.com", Store: push.NewMemoryStore(), Observer: tel.Observer(),
 		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 			return nil
 		}),
@@ -478,7 +480,8 @@ func TestSpansNameAServiceThatIsDown(t *testing.T) {
 			require.NoError(t, err)
 			down := func(context.Context, *push.Notification) error { return push.ErrNotReached }
 			e, err := push.New(push.Config{
-				Host: "example.com", Observer: tel.Observer(), Publisher: push.PublisherFunc(down),
+				Host: "example.com", Store: push.NewMemoryStore(),
+				Observer: tel.Observer(), Publisher: push.PublisherFunc(down),
 			})
 			require.NoError(t, err)
 			defer e.Close(t.Context())

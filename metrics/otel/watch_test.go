@@ -192,7 +192,7 @@ func TestRefusedToken(t *testing.T) {
 			tel, err := New(Config{Meter: meters.Meter("push")})
 			require.NoError(t, err)
 			e, err := push.New(push.Config{
-				Host: "example.com", Observer: tel.Observer(),
+				Host: "example.com", Store: push.NewMemoryStore(), Observer: tel.Observer(),
 				Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 					return &push.ReplyError{Type: "wait", Condition: condition}
 				}),
@@ -248,7 +248,7 @@ func TestHostsCode(t *testing.T) {
 		})
 		require.NoError(t, err)
 		e, err := push.New(push.Config{
-			Host: "example.com", Unread: muddle{},
+			Host: "example.com", Store: push.NewMemoryStore(), Unread: muddle{},
 			Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {
 				return nil
 			}),

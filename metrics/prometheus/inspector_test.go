@@ -74,7 +74,8 @@ func newWatched(t *testing.T) *watched {
 	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
 	var err error
 	w.engine, err = push.New(push.Config{
-		Host: "example.com",
+		Host:  "example.com",
+		Store: push.NewMemoryStore(),
 		Policy: push.Policy{
 			Grace: 30 * time.Second, ServiceInFlight: 2, DoNotDisturbAllDevices: true,
 		},

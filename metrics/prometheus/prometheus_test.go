@@ -42,7 +42,8 @@ func TestPrometheus(t *testing.T) {
 	var answer atomic.Pointer[error] // of the push service
 	m := New(Config{})
 	e, err := push.New(push.Config{
-		Host: "example.com", Observer: m.Observer(), Policy: push.Policy{
+		Host: "example.com", Store: push.NewMemoryStore(),
+		Observer: m.Observer(), Policy: push.Policy{
 			RetryMin: 100 * time.Millisecond, RetryMax: time.Second, ProbeEvery: time.Second,
 		},
 		Publisher: push.PublisherFunc(func(context.Context, *push.Notification) error {

@@ -153,6 +153,7 @@ func aDay(t *testing.T) (f *frozen) {
 		require.NoError(t, err)
 		s.engine, err = push.New(push.Config{
 			Host:     "example.com",
+			Store:    push.NewMemoryStore(),
 			Observer: push.Observers(f.history.Observer(), recorder.Observer()),
 			Publisher: push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
 				time.Sleep(150 * time.Millisecond)

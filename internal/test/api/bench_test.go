@@ -325,6 +325,9 @@ func benchEngine(b testing.TB, cfg Config) *Engine {
 	if cfg.Publisher == nil {
 		cfg.Publisher = accept
 	}
+	if cfg.Store == nil {
+		cfg.Store = NewMemoryStore()
+	}
 	e, err := New(cfg)
 	require.NoError(b, err)
 	return e

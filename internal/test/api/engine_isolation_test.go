@@ -339,23 +339,20 @@ func TestRereadsDelayNobody(t *testing.T) {
 	})
 }
 
-// An account gets messages all the time. It is read again every three minutes,
-// unless only the Engine has the Store.
+// An account gets messages all the time. It is read again every three minutes.
 func TestHowOftenRegistrationsAreRead(t *testing.T) {
-	for store, want := range map[Store]int{nil: 1, NewMemoryStore(): 5} {
-		synctest.Test(t, func(t *testing.T) {
-			reads := 0
-			read := func(string, time.Time, []Registration) { reads++ }
-			e := newEngine(t, Config{Publisher: accept, Store: store, Observer: &Observer{Read: read}})
-			sleeping(t, e, juliet)
-			for range 60 {
-				pass(10 * time.Second)
-				handle(t, e, Ping{Account: juliet})
-			}
-			closeAtOnce(t, e)
-			assert.Equal(t, want, reads)
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		reads := 0
+		read := func(string, time.Time, []Registration) { reads++ }
+		e := newEngine(t, Config{Publisher: accept, Observer: &Observer{Read: read}})
+		sleeping(t, e, juliet)
+		for range 60 {
+			pass(10 * time.Second)
+			handle(t, e, Ping{Account: juliet})
+		}
+		closeAtOnce(t, e)
+		assert.Equal(t, 5, reads)
+	})
 }
 
 // Three notifications have lent their slot during a hook. The first one gets no

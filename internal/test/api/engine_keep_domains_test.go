@@ -319,7 +319,12 @@ func TestNoWarningOfRouterWithoutDomains(t *testing.T) {
 			return err
 		}
 		logger := slog.New(slog.NewTextHandler(&log, nil))
-		e, err := New(Config{Host: "example.com", Publisher: router, Logger: logger})
+		e, err := New(Config{
+			Host:      "example.com",
+			Store:     NewMemoryStore(),
+			Publisher: router,
+			Logger:    logger,
+		})
 		require.NoError(t, err)
 		raise(t, e, message("m1"), "ann", "bob")
 		require.NoError(t, e.Close(t.Context()))

@@ -458,7 +458,7 @@ func TestIdleEngineHasNoGoroutines(t *testing.T) {
 	var all []*Engine
 	make1 := func() {
 		e, err := New(Config{
-			Host: "example.com", Publisher: accept, Observer: &Observer{
+			Host: "example.com", Store: NewMemoryStore(), Publisher: accept, Observer: &Observer{
 				Quick: true, Decided: func(uint64, time.Time, Event, *Decision, time.Duration) {},
 			},
 		})

@@ -115,6 +115,9 @@ func newEngine(t *testing.T, cfg Config) *Engine {
 	if cfg.Policy.Expire == 0 {
 		cfg.Policy.Expire = 10 * time.Minute
 	}
+	if cfg.Store == nil {
+		cfg.Store = double.WithoutKeeper()
+	}
 	e, err := New(cfg)
 	require.NoError(t, err)
 	return e

@@ -46,7 +46,11 @@ func TestPush2AppReturns(t *testing.T) {
 					retries <- n.Carried
 					return nil
 				}
-				e, err := New(Config{Host: "example.com", Publisher: PublisherFunc(publish)})
+				e, err := New(Config{
+					Host:      "example.com",
+					Store:     NewMemoryStore(),
+					Publisher: PublisherFunc(publish),
+				})
 				require.NoError(t, err)
 				defer e.Close(t.Context())
 
@@ -83,7 +87,11 @@ func TestPush2ReturnedAppMissesEndedCall(t *testing.T) {
 			later <- n.Class
 			return nil
 		}
-		e, err := New(Config{Host: "example.com", Publisher: PublisherFunc(publish)})
+		e, err := New(Config{
+			Host:      "example.com",
+			Store:     NewMemoryStore(),
+			Publisher: PublisherFunc(publish),
+		})
 		require.NoError(t, err)
 		defer e.Close(t.Context())
 		fromCaller := func(action string) {

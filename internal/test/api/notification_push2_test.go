@@ -768,7 +768,7 @@ func TestPush2EndToEnd(t *testing.T) {
 			return nil
 		}
 		e, err := New(Config{
-			Host: "example.com", Publisher: router,
+			Host: "example.com", Store: NewMemoryStore(), Publisher: router,
 			Policy: Policy{Contact: "mailto:ops@example.com"},
 		})
 		require.NoError(t, err)
@@ -934,7 +934,8 @@ func TestContactIsMissing(t *testing.T) {
 		var log bytes.Buffer
 		var svc double.Publisher
 		e, err := New(Config{
-			Host: "example.com", Policy: Policy{Contact: c.contact}, Strict: true,
+			Host: "example.com", Store: NewMemoryStore(),
+			Policy: Policy{Contact: c.contact}, Strict: true,
 			Logger:    slog.New(slog.NewTextHandler(&log, nil)),
 			Publisher: &svc,
 		})

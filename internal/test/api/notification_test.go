@@ -636,7 +636,8 @@ func TestSiskinEndToEnd(t *testing.T) {
 			return nil
 		}
 		e, err := New(Config{
-			Host: "example.com", Publisher: router, Policy: Policy{WakeForAll: true},
+			Host: "example.com", Store: NewMemoryStore(),
+			Publisher: router, Policy: Policy{WakeForAll: true},
 		})
 		require.NoError(t, err)
 		session := SessionID{Account: account, ID: "s1"}

@@ -110,6 +110,9 @@ func notifies(t *testing.T, cfg Config) (err error) {
 			cfg.Store = double.NewStore(double.Slow(takes, "List", "Enable")).Full()
 			cfg.Veto = lateVeto(takes, "")
 		}
+		if cfg.Store == nil {
+			cfg.Store = NewMemoryStore()
+		}
 		var e *Engine
 		if e, err = New(cfg); err != nil {
 			return
@@ -458,11 +461,11 @@ func receivers(t *testing.T, typ reflect.Type, m reflect.Method) []reflect.Value
 		if m.Type.NumOut() > 0 && m.Type.Out(m.Type.NumOut()-1) == reflect.TypeFor[error]() {
 			list = append(list, reflect.Zero(typ)) // New returns nil together with an error
 		}
-		closed, err := New(Config{Host: "example.com", Publisher: accept})
+		closed, err := New(Config{Host: "example.com", Store: NewMemoryStore(), Publisher: accept})
 		require.NoError(t, err)
 		require.NoError(t, closed.Close(t.Context()))
 		list = append(list, reflect.ValueOf(closed))
-		open, err := New(Config{Host: "example.com", Publisher: accept})
+		open, err := New(Config{Host: "example.com", Store: NewMemoryStore(), Publisher: accept})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = open.Close(context.Background()) })
 		list = append(list, reflect.ValueOf(open))
@@ -566,4 +569,12 @@ func TestZeroAccountAndService(t *testing.T) {
 		s.End(account, Reply{Missing: true}, now)
 	}
 	assert.True(t, s.Broken())
+}
+
+// With a default Store in memory, a restart would lose all phones.
+func TestNewRefusesNilStore(t *testing.T) {
+	_, err := New(Config{Host: "example.com", Publisher: accept})
+	assert.ErrorContains(t, err, "Config.Store")
+	_, err = New(Config{Host: "example.com", Publisher: accept, Store: (*MemoryStore)(nil)})
+	assert.ErrorContains(t, err, "Config.Store")
 }

@@ -321,6 +321,7 @@ func TestDuplicateRoomLastWins(t *testing.T) {
 func TestInvalidPushEnable(t *testing.T) {
 	e, err := New(Config{
 		Host:      "example.com",
+		Store:     NewMemoryStore(),
 		Publisher: accept,
 	})
 	require.NoError(t, err)

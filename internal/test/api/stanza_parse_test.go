@@ -229,6 +229,7 @@ func FuzzParseDisplayed(f *testing.F) {
 func TestAnswerWithUnnormalizedAccount(t *testing.T) {
 	e, err := New(Config{
 		Host:      "example.com",
+		Store:     NewMemoryStore(),
 		Publisher: accept,
 	})
 	require.NoError(t, err)
@@ -303,7 +304,7 @@ func TestStoreKeepsAccountSpelling(t *testing.T) {
 // must get a positive reply, and the host the error.
 func TestAnswerWithMisuse(t *testing.T) {
 	e, err := New(Config{
-		Host: "example.com", Strict: true,
+		Host: "example.com", Store: NewMemoryStore(), Strict: true,
 		Publisher: accept,
 	})
 	require.NoError(t, err)

@@ -29,6 +29,7 @@ const (
 // start starts the library, and lets the phone log in with push.
 func (w *world) start() {
 	cfg := push.Config{Host: "example.com", Publisher: w, Logger: slog.New(slog.DiscardHandler)}
+	cfg.Store = push.NewMemoryStore()
 	switch w.kind.request {
 	case "":
 		w.startOwnApp(cfg)

@@ -62,7 +62,8 @@ func (p *pushService) String() string {
 func (p *pushService) start() push.Config {
 	p.began = time.Now()
 	return push.Config{
-		Host: "example.com", Publisher: p, Strict: true, Policy: push.Policy{AlertReactions: true},
+		Store: push.NewMemoryStore(),
+		Host:  "example.com", Publisher: p, Strict: true, Policy: push.Policy{AlertReactions: true},
 	}
 }
 

@@ -17,7 +17,11 @@ import (
 // TestOrderlyStop runs the code of guarantees.md.
 func TestOrderlyStop(t *testing.T) {
 	var service pushtest.Recorder
-	host, _, err := pushhost.New(push.Config{Host: "example.com", Publisher: &service}, push.New)
+	host, _, err := pushhost.New(push.Config{
+		Host:      "example.com",
+		Store:     push.NewMemoryStore(),
+		Publisher: &service,
+	}, push.New)
 	require.NoError(t, err)
 	phone := host.Open(pushhost.Client{JID: juliet + "/phone"})
 	phone.FromClient(pushhost.XML(`<iq type="set" id="1">

@@ -41,6 +41,7 @@ func TestFirstCalls(t *testing.T) {
 				return err
 			}
 			cfg := push.Config{Host: "example.com", Publisher: router, Strict: true}
+			cfg.Store = push.NewMemoryStore()
 			host, _, err := pushhost.New(cfg, push.New)
 			require.NoError(t, err)
 			made["pushhost.New"] = true

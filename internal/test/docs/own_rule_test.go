@@ -98,7 +98,8 @@ func TestScenarios(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var recorder pushtest.Recorder
 				engine, err := push.New(push.Config{
-					Host: "example.com", Publisher: &recorder, Veto: quietBot{}, Policy: c.policy,
+					Host: "example.com", Store: push.NewMemoryStore(),
+					Publisher: &recorder, Veto: quietBot{}, Policy: c.policy,
 					Observer: explain(t), Strict: true, // Handle then reports missing events
 				})
 				require.NoError(t, err)

@@ -163,6 +163,15 @@ func NewStore(before Hook) *Store {
 	return &Store{Store: push.NewMemoryStore(), Before: before}
 }
 
+// WithoutKeeper returns an empty push.MemoryStore that is not a push.Keeper.
+// So Engine.Close sends all that it can, and reports the rest.
+func WithoutKeeper() push.Store {
+	return &struct {
+		*push.MemoryStore
+		Keep struct{} // hides the method
+	}{MemoryStore: push.NewMemoryStore()}
+}
+
 func (s *Store) before(ctx context.Context, method, account string) error {
 	if s.Before == nil {
 		return nil

@@ -29,8 +29,9 @@ func hibernationCost(t *testing.T, n int, isDown bool) (took time.Duration) {
 			return nil
 		}
 		e, err := push.New(push.Config{
-			Host: "example.com", Publisher: push.PublisherFunc(publish),
-			Logger: slog.New(slog.DiscardHandler),
+			Host: "example.com", Store: push.NewMemoryStore(),
+			Publisher: push.PublisherFunc(publish),
+			Logger:    slog.New(slog.DiscardHandler),
 		})
 		require.NoError(t, err)
 		defer e.Close(t.Context())

@@ -173,7 +173,7 @@ func tokensOf(tb testing.TB, data pushhost.XML) pushhost.Tokens {
 func logIn(tb testing.TB, account string, o *push.Observer) (*pushhost.Host, *pushhost.Session) {
 	accept := func(context.Context, *push.Notification) error { return nil }
 	host, _, err := pushhost.New(push.Config{
-		Host: "example.com", Publisher: push.PublisherFunc(accept),
+		Host: "example.com", Store: push.NewMemoryStore(), Publisher: push.PublisherFunc(accept),
 		Observer: o, Logger: slog.New(slog.DiscardHandler),
 	}, push.New)
 	require.NoError(tb, err)

@@ -224,6 +224,9 @@ func (w *world) create(c push.Config) (s subject, err error) {
 	if w.isCluster() {
 		s, err = w.joinPair(c)
 	} else {
+		if c.Store == nil {
+			c.Store = push.NewMemoryStore()
+		}
 		s, err = push.New(c)
 	}
 	if err != nil {

@@ -67,7 +67,7 @@ modules:
     max_queue_size: 1000  # a session with more unacknowledged stanzas is ended
 
 push:
-  registrations: push.db   # an SQLite file; if empty, registrations are lost at a restart
+  registrations: push.db   # an SQLite file
   # trace: recordings       # a folder for recordings, which pushreplay can read
   # ack_request: 10s        # after this time without an acknowledgement, push requests one
   # ack_delay: 30s          # after this time without an answer, push wakes the device

@@ -163,6 +163,9 @@ func startWith(t *testing.T, dir string, cfg pushjackal.Config,
 	var tape tape
 	recorder, err := trace.NewRecorder(trace.RecorderConfig{Create: tape.create})
 	require.NoError(t, err)
+	if cfg.Push.Store == nil {
+		cfg.Push.Store = push.NewMemoryStore()
+	}
 	cfg.Push.Strict = true
 	cfg.Push.Observer = push.Observers(cfg.Push.Observer, recorder.Observer(), ts.seen.observer())
 	logger := kitlog.NewNopLogger()
