@@ -1,7 +1,9 @@
 package textfile
 
 import (
+	"bytes"
 	"io"
+	"unicode/utf8"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
@@ -18,3 +20,7 @@ func UTF8(text []byte) []byte {
 	text, _, _ = transform.Bytes(unicode.BOMOverride(transform.Nop), text) // cannot fail
 	return text
 }
+
+// IsText reports whether data is UTF-8 without a zero byte. Archives, and text
+// in UTF-16 without a mark, are not.
+func IsText(data []byte) bool { return utf8.Valid(data) && bytes.IndexByte(data, 0) < 0 }

@@ -219,6 +219,7 @@ func TestImportErrors(t *testing.T) {
 	_, body, _ := strings.Cut(sample, "\n")
 	for text, want := range map[string]string{
 		"": "line 1: the file must begin with a header", body: "line 1", body + sample: "line 1",
+		"a\x00c\x00c\x00":                        "line 1: it is not text; unpack the file, or save it as CSV in UTF-8",
 		"\naccount,service,node,optoins\n":       "line 2: column 4",
 		"account,node,service,Node":              "column 4",
 		"account,service,note":                   `column 3 may mean "node"`,
