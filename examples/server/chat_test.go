@@ -84,6 +84,7 @@ func newChat(t *testing.T, front, c2s string) *chat {
 			freeport.Addr().String(),
 		}}
 	c.ok(os.Chmod(dir, 0o755))
+	c.ok(createCertificate(dir+"/certificate.pem", "localhost"))
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the server:\n%s", &c.out)

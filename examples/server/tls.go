@@ -36,33 +36,26 @@ func useTLS(s *Server, o *options) error {
 	if s.tls != nil { // see Config.Certificate
 		return nil
 	}
-	named := o.certificate != ""
 	switch {
-	case !named && o.Data != "":
+	case o.certificate != "":
+	case o.Data != "":
 		file, err := filepath.Abs(filepath.Join(o.Data, "certificate.pem"))
 		if err != nil {
 			return err
 		}
+		if err := createCertificate(file, s.domain); err != nil {
+			return fmt.Errorf("the certificate: %w", err)
+		}
 		o.certificate = file
-	case !named && o.demo:
+	case o.demo:
 		file, err := useCachedCertificate(s)
 		if err != nil { // a certificate that changes with each start will do
 			return s.UseTLS()
 		}
 		o.certificate = file
 		return nil
-	case !named:
+	default:
 		return s.UseTLS()
-	}
-
-	// Commands for earlier versions rely on the creation of a named file.
-	created, err := createCertificate(o.certificate, s.domain)
-	if err != nil {
-		return fmt.Errorf("the certificate: %w", err)
-	}
-	if created && named {
-		s.log.Warn("the file of -certificate did not exist, and now has a new self-signed "+
-			"certificate; if you meant another file, delete this one", "file", o.certificate)
 	}
 	return s.UseTLS(o.certificate)
 }
@@ -75,7 +68,7 @@ func useCachedCertificate(s *Server) (string, error) {
 		return "", err
 	}
 	file := filepath.Join(cache, "xmpp-push-demo", s.domain+".pem")
-	if _, err := createCertificate(file, s.domain); err != nil {
+	if err := createCertificate(file, s.domain); err != nil {
 		return "", err
 	}
 	return file, s.UseTLS(file)
@@ -227,7 +220,7 @@ var pemBlock = regexp.MustCompile(`(?s)-----BEGIN ([A-Z0-9 ]+)-----(.*?)(-----EN
 
 // parseCertificate finds a private key, its certificate and the issuers of that
 // certificate in the content of files. They can have any order. A file has the
-// format PEM in UTF-8 or UTF-16, or DER.
+// format DER or PEM. PEM in UTF-16 needs a byte-order mark.
 func parseCertificate(files [][]byte) (*tls.Certificate, error) {
 	var ders [][]byte
 	for _, file := range files {
@@ -248,7 +241,7 @@ func parseCertificate(files [][]byte) (*tls.Certificate, error) {
 	}
 	if certs == nil {
 		return nil, errors.New("found no certificate in the format PEM or DER; " +
-			"convert PKCS #7 or #12 with openssl")
+			"save PEM as UTF-8, and convert PKCS #7 or #12 with openssl")
 	}
 	if keys == nil {
 		return nil, errors.New("found no private key; name its file with -key")
@@ -273,10 +266,7 @@ func parseCertificate(files [][]byte) (*tls.Certificate, error) {
 // decodeBlocks returns the DER in each block of a PEM file. A file without such
 // blocks is taken to be DER itself.
 func decodeBlocks(file []byte) ([][]byte, error) {
-	// PEM is ASCII, so UTF-16 only adds zero bytes. A decoder would not do,
-	// because a file that was joined from several can mix encodings.
-	text := strings.ReplaceAll(string(file), "\x00", "")
-	blocks := pemBlock.FindAllStringSubmatch(text, -1)
+	blocks := pemBlock.FindAllStringSubmatch(string(textfile.UTF8(file)), -1)
 	if blocks == nil {
 		return [][]byte{file}, nil
 	}
@@ -319,18 +309,18 @@ func toPEM(typ string, der []byte) []byte {
 // createCertificate writes a self-signed certificate and its key to a file,
 // unless the file exists. Clients remember that they trust a certificate, so it
 // must stay the same after a restart.
-func createCertificate(file, domain string) (created bool, err error) {
+func createCertificate(file, domain string) error {
 	if _, err := os.Lstat(file); !errors.Is(err, fs.ErrNotExist) {
-		return false, err
+		return err
 	}
 	text, err := newCertificate(domain)
 	if err != nil {
-		return false, err
+		return err
 	}
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
-		return false, err
+		return err
 	}
-	return true, filelock.WriteOnce(file, text)
+	return filelock.WriteOnce(file, text)
 }
 
 // newCertificate returns a self-signed certificate for domain, and its private

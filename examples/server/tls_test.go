@@ -91,7 +91,6 @@ func TestCertificateFiles(t *testing.T) {
 		"byte order marks":     {bom + leaf.cert + bom + middle.cert, bom + leaf.key},
 		"CRLF":                 {strings.ReplaceAll(all, "\n", "\r\n")},
 		"UTF-16":               {string(wide)},
-		"mixed encodings":      {other.cert + string(wide)},
 		"indented":             {strings.ReplaceAll("\n"+all, "\n", "\n  ")},
 		"no line ends":         {strings.ReplaceAll(all, "\n", "")},
 		"other text":           {"Bag Attributes\n" + string(toPEM("EC PARAMETERS", []byte{6, 0})) + all + "# end"},
@@ -207,12 +206,13 @@ func TestCertificateRenewal(t *testing.T) {
 func TestSelfSigned(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "new", "certificate.pem")
 	var leaves []*x509.Certificate
-	for _, warnings := range []int{1, 0} {
+	for range 2 {
+		var o options
+		o.Data = filepath.Dir(file)
 		log := new(output)
 		s := &Server{domain: "bücher.example", log: slog.New(slog.NewTextHandler(log, nil))}
-		require.NoError(t, useTLS(s, &options{certificate: file}))
-		assert.Equal(t, warnings, strings.Count(log.String(), "\n"), log)
-		assert.Equal(t, warnings, strings.Count(log.String(), "-certificate did not exist"), log)
+		require.NoError(t, useTLS(s, &o))
+		assert.Empty(t, log.String())
 		assert.Equal(t, "a self-signed certificate", s.certificate.String())
 		leaves = append(leaves, s.certificate.current.Leaf)
 	}
@@ -226,10 +226,10 @@ func TestSelfSigned(t *testing.T) {
 	}
 }
 
-// TestMistypedCertificate checks that the server creates no file if the flags
-// show that the operator has a real certificate.
+// TestMistypedCertificate checks that the server does not start without the
+// file that the operator has named.
 func TestMistypedCertificate(t *testing.T) {
-	for _, flag := range [][]string{{"-key", "main.go"}, {"-s2s", "127.0.0.1:0"}} {
+	for _, flag := range [][]string{nil, {"-key", "main.go"}, {"-s2s", "127.0.0.1:0"}} {
 		file := filepath.Join(t.TempDir(), "fulchain.pem")
 		said, code := serves(t,
 			append(flag, "-certificate", file, "-c2s", "127.0.0.1:0", "-component", "127.0.0.1:0"))
