@@ -54,7 +54,7 @@ var errNotKey = fmt.Errorf("webpush: %w", crypt.ErrKey)
 // ParseKey parses a private key. It accepts the output of MarshalText, PEM
 // files written by openssl, and keys in base64url as printed by tools such as
 // web-push. So a server can take over the key of another program, and browsers
-// need not subscribe again. The text can be in UTF-16.
+// need not subscribe again. With a byte-order mark, the text can be in UTF-16.
 func ParseKey(text []byte) (*Key, error) {
 	// Some editors end lines with only a carriage return. Package pem does not
 	// support that.

@@ -85,7 +85,6 @@ func TestWrongUse(t *testing.T) {
 	for _, unmade := range []*Node{nil, {}} {
 		_, err := unmade.Handle(t.Context(), message("m1"))
 		require.ErrorIs(t, err, push.ErrClosed)
-		require.ErrorIs(t, unmade.HandleTo(t.Context(), message("m1"), nil), push.ErrClosed)
 		_, err = unmade.Inspect(t.Context(), juliet)
 		require.ErrorIs(t, err, push.ErrClosed)
 		_, err = unmade.Import(t.Context(), push.NewMemoryStore(), nil)

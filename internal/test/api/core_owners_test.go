@@ -77,7 +77,6 @@ func TestMethodsStayWithTheirType(t *testing.T) {
 		case typ == "":
 		case typ == "Account", typ == "registration": // each family has a part of them
 		case name == "Engine.Handle": // a reader begins with it in push.go
-		case f.file == "v0_deprecated.go":
 		default:
 			home := root.fileOf(root.pkg.Scope().Lookup(typ).Pos())
 			assert.Equal(t, firstWord(home), firstWord(f.file), "%s is in %s", name, f.file)

@@ -112,7 +112,8 @@ type Heartbeat struct {
 	Lease time.Duration // the node's own lease
 	// Settings is a hash of the settings that must be the same on every node.
 	Settings uint64
-	// Quick is always set. Nodes of a0eaed26 wait longer for a node without it.
+	// Quick is always set. During an upgrade, the old nodes read it, and would
+	// wait longer for a node without it.
 	Quick   bool
 	Up      time.Duration // how long the node has been running
 	Version int           // the latest format version that the node can read

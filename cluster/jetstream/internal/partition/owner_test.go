@@ -492,6 +492,32 @@ func TestOwnerErrIsCleared(t *testing.T) {
 	assert.NoError(t, o.Err)
 }
 
+// TestPostponedInLog reads the End of a publish that the host has delayed. Old
+// logs have Missing beside NotBefore, which must not count as a failure.
+func TestPostponedInLog(t *testing.T) {
+	const account = "juliet@example.com"
+	key := push.Key{Service: "push.example.net", Node: "n1"}
+	message := push.Stanza{ID: "m1", Class: push.ClassImportant}
+	when := When{1, at(time.Minute)}
+	until := at(time.Hour)
+	for _, reply := range []push.Reply{
+		{Vetoed: "not now", NotBefore: until},
+		{Missing: true, NotBefore: until},
+	} {
+		s := New(&push.Policy{}, nil)
+		var out Out
+		s.Batch(1, at(0), &Batch{Origin: nodeA, Number: 1, Events: []push.Event{
+			push.PushEnable{Session: push.SessionID{Account: account}, Key: key},
+			push.Offline{Account: account, Stanza: message},
+		}}, &out)
+		s.Record(2, nodeA, Begin{when, account, key}, &out)
+		s.Record(3, nodeA, End{when, account, key, reply}, &out)
+		status := s.Inspect(account).Registrations[0]
+		assert.Zero(t, status.Tries)
+		assert.WithinDuration(t, until, status.NextTry, 0)
+	}
+}
+
 // TestResentAfterFailedTakeover checks that an interrupted publish is counted
 // by the node that repeats it, even if another node has claimed the partition
 // first and has then failed to take it over.
