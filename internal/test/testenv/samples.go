@@ -13,7 +13,7 @@ import (
 //
 // To make such a folder, .ci/stored copies the test into an earlier commit, and
 // sets PUSH_WRITE_STORED. Samples then only calls write. So the file of the
-// test must also compile in the newest commit of .ci/promised.
+// test must also compile in the commit of .ci/promised.
 func Samples(t *testing.T, kind string, write, check func(t *testing.T, dir string)) {
 	t.Helper()
 	if dir := os.Getenv("PUSH_WRITE_STORED"); dir != "" {
