@@ -31,7 +31,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [api, hosts, stored, short-race]
+        stage: [programs, stored, short-race]
     runs-on: ubuntu-latest
     timeout-minutes: 45
     steps:

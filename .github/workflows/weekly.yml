@@ -1,5 +1,6 @@
-# Runs the checks that take too long for each commit: the whole gate, and
-# searches with new inputs. The jobs use no cache, as on a fresh machine.
+# Runs the checks that take too long for each commit: the whole gate, its weekly
+# stages, and searches with new inputs. The jobs use no cache, as on a fresh
+# machine.
 name: weekly
 
 on:
@@ -35,6 +36,7 @@ jobs:
         with:
           node-version: "20"
       - run: .ci/run
+      - run: .ci/run weekly
 
   simulation:
     runs-on: ubuntu-latest
