@@ -18,7 +18,7 @@ func TestConfig(t *testing.T) {
 	withStore := valid.Push
 	withStore.Store = push.NewMemoryStore()
 	configtest.Run(t, valid, func(_ *testing.T, c Config) error {
-		return c.Validate()
+		return c.validate()
 	}, map[string]configtest.Values{
 		"Conn":          {Refused: []any{nil}},
 		"Node":          {Works: []any{"a-1_B"}, Refused: []any{"", "a.b", "a b", "ä", "*", ">"}},
