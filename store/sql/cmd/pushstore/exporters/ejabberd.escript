@@ -18,7 +18,8 @@ main([File]) ->
     end,
     ok = io:setopts([{encoding, latin1}]),
     Rows = [row(S) || S <- Sessions],
-    ok = file:write(standard_io, ["account,service,node,enabled,options\n" | Rows]).
+    Header = "account,service,node,enabled,options,pushstore_format\n",
+    ok = file:write(standard_io, [Header | Rows]).
 
 fail(Text) ->
     io:format(standard_error, "~ts~n", [Text]),
@@ -47,8 +48,17 @@ terms(In) ->
 row({push_session, {User, Host}, {Mega, Seconds, _}, Service, Node, Form}) ->
     Enabled = integer_to_list(Mega * 1000000 + Seconds),
     Cells = [[User, $@, Host], jid(Service), Node, Enabled, xml(Form)],
-    Quoted = [[$", replace(C, [{$", "\"\""}]), $"] || C <- Cells],
-    [lists:join($,, Quoted), $\n].
+    Quoted = [[$", replace(encode(C), [{$", "\"\""}]), $"] || C <- Cells],
+    [lists:join($,, Quoted), ",2\n"].
+
+%% This returns a value as it is, or in hex if it is risky. A value is risky if a
+%% formula could begin at its start or after any separator, or if the import
+%% could take it for a rounded number, or lose one of its characters.
+encode(Value) ->
+    case re:run([",", Value], "[ ,;|][^A-Za-z0-9<]|[\\x01-\\x1f]|E\\+| $") of
+        nomatch -> Value;
+        _ -> [$~ | [io_lib:format("~2.16.0B", [B]) || <<B>> <= iolist_to_binary(Value)]]
+    end.
 
 jid({User, Host, Resource}) ->
     [[[User, $@] || User /= <<>>], Host, [[$/, Resource] || Resource /= <<>>]].

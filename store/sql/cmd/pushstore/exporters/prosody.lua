@@ -47,11 +47,23 @@ local function options(r)
 	return xml;
 end
 
+-- encode returns a value as it is, or in hex if it is risky. A value is risky if
+-- a formula could begin at its start or after any separator, or if the import
+-- could take it for a rounded number, or lose one of its characters.
+local function encode(value)
+	local isRisky = ("," .. value):find("[ ,;|][^A-Za-z0-9<]") or value:find("%c")
+		or value:find("E%+") or value:find(" $");
+	if not isRisky then
+		return value;
+	end
+	return "~" .. value:gsub(".", function (c) return ("%02X"):format(c:byte()); end);
+end
+
 local function row(cells)
 	for i, cell in ipairs(cells) do
-		cells[i] = '"' .. cell:gsub('"', '""') .. '"';
+		cells[i] = '"' .. encode(cell):gsub('"', '""') .. '"';
 	end
-	return table.concat(cells, ",");
+	return table.concat(cells, ",") .. ",2";
 end
 
 local function export(host, rows)
@@ -83,7 +95,7 @@ function module.command(hosts)
 		io.stderr:write("usage: prosodyctl mod_push_export HOST... > push.csv\n");
 		return 2;
 	end
-	local rows = { "account,service,node,client,resource,enabled,options" };
+	local rows = { "account,service,node,client,resource,enabled,options,pushstore_format" };
 	for _, host in ipairs(hosts) do
 		local ok, err = pcall(export, host, rows);
 		if not ok then
