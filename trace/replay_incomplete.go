@@ -150,7 +150,7 @@ func (a *account) markComplete(k push.Key) {
 const maxStanzaIDs = 1024
 
 // addStanzas adds the stanzas of ev to a.stanzas. It reports whether one of
-// them is new there, so that the server may know it from before the recording.
+// them is new there.
 func (a *account) addStanzas(ev push.Event) bool {
 	if len(a.stanzas) >= maxStanzaIDs {
 		return false
@@ -163,6 +163,17 @@ func (a *account) addStanzas(ev push.Event) bool {
 		a.stanzas[st.ID] = true
 	}
 	return len(a.stanzas) > known
+}
+
+// reportsArrival reports whether a host raises ev when its stanza arrives. Other
+// events can repeat a stanza from before the recording.
+func reportsArrival(ev push.Event) bool {
+	switch ev.(type) {
+	case push.ArchiveAdded, push.RoomMessage, push.StanzaQueued:
+		return true
+	default:
+		return false
+	}
 }
 
 // maxLogDelay is how long a cluster's log usually takes at most for a publish.

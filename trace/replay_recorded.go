@@ -201,7 +201,8 @@ func (a *account) addTooOld(e *push.Effects, now time.Time) {
 func (r *Replay) compareDecision(a *account, rec *Record) string {
 	var mayBeOlder bool
 	if a.startUnknown {
-		mayBeOlder = a.addStanzas(rec.Event)
+		hasNew := a.addStanzas(rec.Event)
+		mayBeOlder = hasNew && !reportsArrival(rec.Event)
 	}
 	text := rec.Decided.difference(RecordedOf(&r.decision))
 	// A failure of the Store is no difference, but the replay lacks it.
