@@ -16,6 +16,7 @@ import (
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/internal/summary"
+	"github.com/xmpp-push/push/internal/token"
 	"github.com/xmpp-push/push/internal/webpush"
 	"github.com/xmpp-push/push/internal/words"
 )
@@ -151,6 +152,9 @@ func (e *Engine) isHarmlessSpelling(account string) bool {
 	return cached.ok && len(cached.registrations) == 0
 }
 
+// nodeAttr names a device in a record, without its whole token.
+func nodeAttr(k Key) slog.Attr { return slog.String("node", token.Short(k.Node)) }
+
 // logEffects logs the changes of registrations, and the dropped notifications.
 func (h *hostCode) logEffects(account string, eff *Effects) {
 	if h.cfg.Logger == nil {
@@ -162,12 +166,12 @@ func (h *hostCode) logEffects(account string, eff *Effects) {
 			level = slog.LevelWarn
 		}
 		h.record(account, level, "push: registration "+c.Kind.String(),
-			slog.String("service", c.Service), slog.String("node", c.Node),
+			slog.String("service", c.Service), nodeAttr(c.Key),
 			slog.String("reason", c.Reason.String()), slog.String("detail", c.Detail))
 	}
 	for _, d := range eff.Drops {
 		h.record(account, slog.LevelInfo, "push: notification dropped",
-			slog.String("service", d.Service), slog.String("node", d.Node),
+			slog.String("service", d.Service), nodeAttr(d.Key),
 			slog.String("class", d.Class.String()), slog.Int("stanzas", d.Count),
 			slog.String("reason", d.Reason.String()))
 	}
@@ -186,7 +190,7 @@ func (h *hostCode) logReply(n *Notification, reply Reply, res Result, took time.
 		level = slog.LevelWarn // only the operator can make replies possible
 	}
 	service := slog.String("service", n.Service)
-	node := slog.String("node", n.Node)
+	node := nodeAttr(n.Key)
 	text := slog.String("text", reply.Detail)
 	attrs := []slog.Attr{
 		service, node,
@@ -220,7 +224,7 @@ func (h *hostCode) logDecision(number uint64, ev Event, d *Decision) {
 		write(slog.Bool("notify", false), slog.String("reason", d.Reason.String()))
 	}
 	for _, v := range d.Verdicts {
-		write(slog.String("service", v.Service), slog.String("node", v.Node),
+		write(slog.String("service", v.Service), nodeAttr(v.Key),
 			slog.Bool("notify", v.Notify), slog.String("class", v.Class.String()),
 			slog.String("rule", v.Rule.String()), slog.String("reason", v.Reason.String()),
 			slog.Int("stanzas", v.Count))

@@ -16,6 +16,7 @@ import (
 	"github.com/xmpp-push/push/internal/progress"
 	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/internal/textfile"
+	"github.com/xmpp-push/push/internal/token"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -321,7 +322,8 @@ func isAbout(l *trace.Line, device string) bool {
 		return false
 	}
 	isPrinted := device == shortNode(*l.Node) || device == key(l.Service, *l.Node)
-	return isPrinted || device == *l.Node || device == l.Service || device == l.Service+"/"+*l.Node
+	node := strings.TrimPrefix(device, l.Service+"/")
+	return isPrinted || device == l.Service || token.Matches(*l.Node, node)
 }
 
 // isProblem reports whether a line describes a problem.
