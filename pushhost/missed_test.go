@@ -364,8 +364,8 @@ func TestEqualMessageForAnotherClient(t *testing.T) {
 	}
 }
 
-// A resumption does not end the wait for a message, unless the message has
-// already notified the sleeping device.
+// A resumption does not end the wait for a message. An overdue one is reported
+// before the resumption, so that it notifies the device only once.
 func TestMissedMessageOutlastsAResumption(t *testing.T) {
 	for name, c := range map[string]struct {
 		asleep bool
@@ -374,7 +374,7 @@ func TestMissedMessageOutlastsAResumption(t *testing.T) {
 	}{
 		"connected":    {false, 10 * time.Second, []string{"AckDelayed 1"}},
 		"just arrived": {true, time.Second, []string{"AckDelayed 1"}},
-		"has notified": {true, 2 * time.Second, nil},
+		"overdue":      {true, 2 * time.Second, []string{"AckDelayed 1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inCluster(t, func(w *world) {
