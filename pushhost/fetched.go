@@ -15,8 +15,6 @@ import (
 // if the session has missed that message, the stanza stands for it in the
 // queue.
 
-const nsArchive = "urn:xmpp:mam:2"
-
 // result is the Element of an entry that contains an old message.
 type result struct {
 	Element
@@ -42,8 +40,10 @@ func oldMessageIn(account string, e Element, st *push.Stanza) oldMessage {
 		return old
 	}
 	if r := stanzaxml.Parse(xmlOf(e)); r.Open() {
-		for range r.Named(nsArchive, "result") {
-			old.id = parts.ArchiveID(r.Attr("id"))
+		for range r.Children {
+			if r.Local == "result" && parts.IsArchiveNS(r.Space) {
+				old.id = parts.ArchiveID(r.Attr("id"))
+			}
 		}
 	}
 	return old

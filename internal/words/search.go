@@ -254,6 +254,10 @@ func isWordRune(r rune) bool {
 	if r < utf8.RuneSelf {
 		return 'a' <= r|0x20 && r|0x20 <= 'z' || '0' <= r && r <= '9' || r == '_'
 	}
+	// These marks end an emoji, such as a red heart or a keycap.
+	if unicode.Is(unicode.Variation_Selector, r) || r == '\u20e3' {
+		return false
+	}
 	return unicode.IsLetter(r) || unicode.IsNumber(r) || unicode.IsMark(r) ||
 		unicode.Is(unicode.Pc, r)
 }
