@@ -266,10 +266,10 @@ func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) boo
 		return false
 	}
 	// A disabled registration is tried again from time to time. This is only
-	// checked before the first try of a notification, or if RetryDisabled has
-	// been turned off since then.
+	// checked before the first try of a notification, or if such tries have
+	// ended since then.
 	triesDisabled := r.isDisabled() && p.throttle.tries == 0
-	if (triesDisabled || a.policy.RetryDisabled == 0) && !a.mayRetry(r, now) {
+	if (triesDisabled || !a.isRetried(r, now)) && !a.mayRetry(r, now) {
 		r.drop(p.takeAll(), ReasonDisabled, e)
 		return false
 	}
@@ -335,8 +335,8 @@ func (a *Account) wantedFor(k Key, began, now time.Time) time.Duration {
 		return 0
 	}
 	// If the registration was already disabled at the time of Begin, the
-	// publish is a retry (Policy.RetryDisabled).
-	isRetry := a.policy.RetryDisabled > 0 && r.health().Disabled.Before(began)
+	// publish is a retry.
+	isRetry := a.isRetried(r, now) && r.health().Disabled.Before(began)
 	if r.isOff() && !isRetry {
 		return 0
 	}

@@ -304,7 +304,10 @@ type pages struct {
 	name     string
 	disabled bool
 	isBack   bool // the device has logged in since the registration was disabled
-	gone     bool // the registration was removed while a publish was in flight
+	// repairFrom is an hour after a fault of the push service has disabled the
+	// registration. After other errors it is zero.
+	repairFrom time.Time
+	gone       bool // the registration was removed while a publish was in flight
 	// Each stanza that notifies is counted when it is decided, and again when
 	// it is accepted or dropped.
 	decided, accepted, dropped int
@@ -461,9 +464,19 @@ func (b *book) repeats(r *pages, stanza string, ev Event) int {
 	return 0
 }
 
+// repairFrom returns the field of that name for a registration that is disabled
+// now because of cause.
+func repairFrom(cause string, now time.Time) time.Time {
+	if cause != "internal-server-error" && cause != "bad-request" {
+		return time.Time{}
+	}
+	return now.Add(time.Hour)
+}
+
 // mayNotify reports whether R12 allows a notification for r.
 func (b *book) mayNotify(r *pages) bool {
-	return !r.disabled || r.isBack || b.policy.RetryDisabled > 0
+	mayBeRepaired := !r.repairFrom.IsZero() && !b.s.now.Before(r.repairFrom)
+	return !r.disabled || r.isBack || mayBeRepaired || b.policy.RetryDisabled > 0
 }
 
 // returned records which device is connected according to an event.
@@ -609,6 +622,9 @@ func (b *book) effects(a *simAccount, e *Effects) {
 		require.NotNil(b.t, r, "change of a registration that does not exist: %v", c)
 		r.disabled = c.Kind == ChangeDisabled || r.disabled && c.Kind != ChangeEnabled
 		r.isBack = c.Reason == ReasonDeviceBack || r.isBack && c.Kind != ChangeDisabled
+		if c.Kind == ChangeDisabled {
+			r.repairFrom = repairFrom(c.Detail, b.s.now)
+		}
 	}
 	for _, ad := range e.Advice {
 		b.note("advice %+v", ad)
