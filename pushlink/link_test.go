@@ -190,14 +190,26 @@ func TestFaultyHost(t *testing.T) {
 
 // TestCluster publishes at a node that the other server never connects to.
 func TestCluster(t *testing.T) {
+	t.Run("with Broadcast", func(t *testing.T) { testCluster(t, true) })
+	t.Run("of package jetstream", func(t *testing.T) {
+		double.JoinRelay(t)
+		testCluster(t, false)
+	})
+}
+
+func testCluster(t *testing.T, broadcasts bool) {
 	inWorld(t, func(w *world) {
 		var nodes []*Link
+		broadcast := func(reply []byte) {
+			for _, n := range nodes {
+				n.Receive(reply)
+			}
+		}
 		node := func(secret string) func(*Config) {
 			return func(cfg *Config) {
-				cfg.Secret, cfg.Broadcast = secret, func(reply []byte) {
-					for _, n := range nodes {
-						n.Receive(reply)
-					}
+				cfg.Secret = secret
+				if broadcasts {
+					cfg.Broadcast = broadcast
 				}
 			}
 		}
@@ -213,6 +225,14 @@ func TestCluster(t *testing.T) {
 		}
 		wantFailure(w, publish(w.newLink(home, node("other")), service), "another secret",
 			"the key was not confirmed")
+
+		// An error stays one, although the receiving node knows other domains.
+		w.remote("other.example.org")
+		require.NoError(w, publish(nodes[0], "other.example.org"))
+		r.answerWith(func(e element) [][]byte {
+			return [][]byte{formatError(e.to, e.from, e.id, "cancel", "gone")}
+		})
+		assert.Equal(w, "gone", push.ReplyOf(publish(nodes[1], service)).Condition)
 
 		// The node that receives a reply checks its sender.
 		evil := w.remote("evil.example.org")

@@ -293,7 +293,7 @@ type peer struct {
 	// Link.mu guards the fields below.
 
 	out     *outgoing           // the latest attempt to open a stream
-	awaited map[string]*request // by the ID of the IQ
+	awaited map[string]*request // by the ID of the stanza
 	used    time.Time           // when a stanza was last sent
 	account string              // the only account that has used the peer, or ""
 	wayBack wayBack

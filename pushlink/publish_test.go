@@ -371,7 +371,8 @@ func TestRepeatedReply(t *testing.T) {
 	inWorld(t, func(w *world) {
 		l := w.home()
 		_ = publish(l, service) // creates the peer
-		r := l.await(l.peers[service], "1", service)
+		r := &request{to: service, reply: make(chan []byte, 1)}
+		l.await(l.peers[service], "1", r)
 		reply := formatIQ("result", service, home, "1", nil)
 		assert.True(w, l.deliver(reply))
 		<-r.reply

@@ -16,6 +16,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/netguard"
+	"github.com/xmpp-push/push/internal/relay"
 )
 
 // This file accepts the connections of other servers, limits their number, and
@@ -433,7 +434,7 @@ func (l *Link) handleStanza(in *incoming, e element) {
 			in.waive()
 			return
 		}
-		l.broadcast(from, e.data)
+		l.passOn(from, e)
 	case e.isRequest():
 		l.refuseRequest(from, e)
 	default:
@@ -444,12 +445,13 @@ func (l *Link) handleStanza(in *incoming, e element) {
 	in.charge(cost)
 }
 
-// broadcast passes a reply from a domain to the other nodes of a cluster.
-func (l *Link) broadcast(domain string, data []byte) {
+// passOn passes a reply from a domain to the other nodes of a cluster.
+func (l *Link) passOn(domain string, e element) {
 	if l.cfg.Broadcast == nil {
+		relay.Process.Pass(relay.Reply{ID: e.id, XML: e.data})
 		return
 	}
-	reply := slices.Clone(data)
+	reply := slices.Clone(e.data)
 	_ = l.broadcastFunc.Call(domain, hostTimeout, func() error {
 		l.cfg.Broadcast(reply)
 		return nil

@@ -3,8 +3,6 @@ package jetstream
 import (
 	"context"
 	"fmt"
-	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -12,53 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
-// This file tests a node whose replies arrive on another node.
-
-// A routedNode is a node with a Router. The test replies to its publishes.
-type routedNode struct {
-	*Node
-	t       *testing.T
-	router  push.Router
-	log     double.Log
-	sent    chan string // the IDs of the publishes
-	replies chan push.Reply
-}
-
-// vetoNurse is a Vetoer that refuses the publishes of one account.
-type vetoNurse struct{}
-
-func (vetoNurse) VetoStanza(*push.Registration, push.Stanza) string { return "" }
-
-func (vetoNurse) VetoPublish(_ context.Context, n *push.Notification) string {
-	if n.Account == nurse {
-		return "blocked"
-	}
-	return ""
-}
-
-func joinRouted(t *testing.T) *routedNode {
-	n := &routedNode{t: t, sent: make(chan string, 64), replies: make(chan push.Reply, 64)}
-	n.router.Host = "example.com"
-	n.router.Send = func(_ context.Context, _ string, iq []byte) error {
-		st, err := push.ParseStanza("", iq)
-		n.sent <- st.MessageID
-		return err
-	}
-	replied := func(_ time.Time, _ *push.Notification, r push.Reply, _ push.Result, _ time.Duration) {
-		n.replies <- r
-	}
-	n.Node = join(t, restrictedConn(t), "a", &n.router, func(c *Config) {
-		c.Push.Logger = slog.New(slog.NewTextHandler(&n.log, nil))
-		c.Push.Policy.ReplyTimeout = 5 * time.Second
-		c.Push.Observer = &push.Observer{Replied: replied}
-		c.Push.Veto = vetoNurse{}
-	})
-	return n
-}
+// This file tests replies that arrive at another Router than the one that
+// waits. The example server's tests do so with several processes.
 
 // next returns the next value of c.
 func next[T any](t *testing.T, c chan T) (v T) {
@@ -71,61 +27,67 @@ func next[T any](t *testing.T, c chan T) (v T) {
 	return v
 }
 
-func (n *routedNode) notify(account string) {
-	handle(n.t, n.Node, enable(account))
-	handle(n.t, n.Node, messageTo(account, "m1"))
+func resultOf(id string) []byte {
+	return fmt.Appendf(nil, `<iq type="result" from=%q id=%q/>`, phone.Service, id)
 }
 
-// acceptNext passes the reply to the next publish on to the node.
-func (n *routedNode) acceptNext() {
-	const format = `<iq type="result" from=%q id=%q/>`
-	isPublish, err := n.router.HandleReply(fmt.Appendf(nil, format, phone.Service, next(n.t, n.sent)))
-	require.NoError(n.t, err)
-	require.True(n.t, isPublish)
-	require.True(n.t, next(n.t, n.replies).OK())
+func errorOf(kind, from, id string) []byte {
+	const format = `<%s type="error" from=%q id=%q><error type="cancel">` +
+		`<gone xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></%[1]s>`
+	return fmt.Appendf(nil, format, kind, from, id)
 }
 
-func TestWarningOfMissingReplies(t *testing.T) {
+func TestReplyArrivesOnAnotherNode(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	for name, c := range map[string]struct {
-		before   func(*routedNode)
-		warnings int
+	sent := make(chan string, 64) // the IDs of the publishes
+	replies := make(chan push.Reply, 64)
+	own := &push.Router{Host: "example.com"}
+	own.Send = func(_ context.Context, _ string, iq []byte) error {
+		st, err := push.ParseStanza("", iq)
+		sent <- st.MessageID
+		return err
+	}
+	replied := func(_ time.Time, _ *push.Notification, r push.Reply, _ push.Result, _ time.Duration) {
+		replies <- r
+	}
+	// The node does not see the Router, and the other one has never published.
+	n := join(t, restrictedConn(t), "a", push.PublisherFunc(own.Publish), func(c *Config) {
+		c.Push.Observer = &push.Observer{Replied: replied}
+	})
+	other := &push.Router{Host: "example.com"}
+
+	for i, c := range []struct {
+		name      string
+		reply     func(id string)
+		condition string
 	}{
-		"the first publishes": {func(*routedNode) {}, 1},
-		"after a veto": {func(n *routedNode) {
-			n.notify(nurse)
-			require.NotEmpty(n.t, next(n.t, n.replies).Vetoed)
-		}, 1},
-		"after a reply": {func(n *routedNode) {
-			n.notify(juliet)
-			n.acceptNext()
-		}, 0},
-		"after a call has overtaken the first publish": {func(n *routedNode) {
-			n.notify(juliet)
-			next(n.t, n.sent)
-			call := message("m2")
-			call.Stanza.Class = push.ClassUrgent
-			handle(n.t, n.Node, call)
-			require.True(n.t, next(n.t, n.replies).Missing)
-			n.acceptNext()
-		}, 0},
+		{"a result", func(id string) { other.HandleReply(resultOf(id)) }, ""},
+		{"an error", func(id string) { other.HandleReply(errorOf("iq", phone.Service, id)) }, "gone"},
+		{"an empty error", func(id string) {
+			other.Reply(phone.Service, id, new(push.ReplyError))
+		}, "undefined-condition"},
+		{"forged and repeated replies", func(id string) {
+			other.HandleReply(errorOf("iq", "evil.example.org", id))
+			other.HandleReply(errorOf("message", phone.Service, id))
+			other.HandleReply(append(errorOf("iq", phone.Service, id), "<x"...))
+			other.Reply("evil.example.org", id, &push.ReplyError{Condition: "gone"})
+			other.HandleReply(resultOf(id))
+			other.HandleReply(errorOf("iq", phone.Service, id))
+		}, ""},
+		{"the server passes it on too", func(id string) {
+			isOwn, err := other.HandleReply(resultOf(id))
+			require.NoError(t, err)
+			assert.False(t, isOwn)
+			own.HandleReply(resultOf(id))
+		}, ""},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			n := joinRouted(t)
-			c.before(n)
-			for i := range 2 {
-				n.notify(userAccount(i))
-			}
-			for range 2 {
-				require.True(t, next(t, n.replies).Missing)
-			}
-			warnings := func() int { return strings.Count(n.log.String(), "Router.HandleReply") }
-			hasWarned := func() bool { return warnings() >= c.warnings }
-			require.Eventually(t, hasWarned, time.Minute, 10*time.Millisecond)
-			_ = closeWithin(t, n.Node, time.Second) // the retries get no reply either
-			assert.Equal(t, c.warnings, warnings())
-		})
+		handle(t, n, enable(userAccount(i)))
+		handle(t, n, messageTo(userAccount(i), "m1"))
+		c.reply(next(t, sent))
+		got := next(t, replies)
+		assert.False(t, got.Missing, c.name)
+		assert.Equal(t, c.condition, got.Condition, c.name)
+		handle(t, n, disable(userAccount(i))) // ends the retries
 	}
 }

@@ -102,9 +102,7 @@ func (s *Server) answer(st *element.Element) *element.Element {
 	payload := st.First()
 	switch typ := st.Get("type"); {
 	case typ == "result" || typ == "error":
-		if !s.push.reply(st) {
-			s.cluster.shareReply(st)
-		}
+		s.push.reply(st)
 		return nil
 	case st.Name.Local != "iq":
 		return nil

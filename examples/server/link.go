@@ -1,13 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
@@ -17,12 +16,7 @@ import (
 // This file connects the server to push services on other domains, with package
 // pushlink. The push services of real apps are there.
 
-const (
-	nsCommands = "http://jabber.org/protocol/commands"
-	// linkSubject is the NATS subject on which the nodes of a cluster share the
-	// replies of other servers.
-	linkSubject = "server.link"
-)
+const nsCommands = "http://jabber.org/protocol/commands"
 
 // newLink creates s.link and its listener. It must be called before the push
 // Engine starts, which may publish at once.
@@ -37,11 +31,7 @@ func (s *Server) newLink() error {
 			s.push.Raise(ev)
 		}
 	}
-	if cc := s.cfg.Cluster; cc.Node != "" && cc.Secret != "" {
-		cfg.Secret = cc.Secret
-		// Another server can connect back to any node.
-		cfg.Broadcast = func(reply []byte) { s.cluster.publish(linkSubject, string(reply)) }
-	}
+	cfg.Secret = cmp.Or(s.cfg.Cluster.Secret, cfg.Secret) // the same on all nodes
 	link, err := pushlink.New(cfg)
 	if err != nil {
 		return err
@@ -52,15 +42,8 @@ func (s *Server) newLink() error {
 }
 
 // serveLink accepts other servers. The push Engine and the cluster must exist.
-func (s *Server) serveLink() error {
-	if s.cluster != nil {
-		receive := func(m *nats.Msg) { s.link.Receive(m.Data) }
-		if _, err := s.cluster.nats.Conn().Subscribe(linkSubject, receive); err != nil {
-			return err
-		}
-	}
+func (s *Server) serveLink() {
 	s.serving.Go(func() { s.link.Serve(s.linkListener) })
-	return nil
 }
 
 // isRemote reports whether a domain is neither the server's own nor that of a

@@ -119,7 +119,7 @@ func (s *Server) start() error {
 		}
 	}
 	if s.link != nil {
-		return s.serveLink()
+		s.serveLink()
 	}
 	return nil
 }
