@@ -1,7 +1,7 @@
 #!/usr/bin/env escript
 %% This script prints the registrations of ejabberd's mod_push for "pushstore
 %% import". It reads the Mnesia table (include/mod_push.hrl) of a server that is
-%% stopped, or a file of "ejabberdctl dump_table". It changes neither.
+%% stopped, and does not change it.
 %%
 %%   escript export.escript /var/lib/ejabberd/push_session.DAT > push.csv
 %%
@@ -13,7 +13,7 @@
 main([File]) ->
     Sessions = case dets:is_dets_file(File) of
         true -> read_table(File);
-        false -> read_dump(File);
+        false -> fail([File, " is not a table of Mnesia. Name the file push_session.DAT."]);
         {error, _} -> fail([File, " cannot be read"])
     end,
     ok = io:setopts([{encoding, latin1}]),
@@ -32,17 +32,6 @@ read_table(File) ->
             dets:foldl(fun(S, All) -> [S | All] end, [], Table);
         {error, {not_closed, _}} ->
             fail("The table is not closed. Stop ejabberd; if it was killed, start and stop it.")
-    end.
-
-read_dump(File) ->
-    {ok, In} = file:open(File, [read, {encoding, latin1}]),
-    {ok, {tables, _}} = io:read(In, ''),
-    terms(In).
-
-terms(In) ->
-    case io:read(In, '') of
-        eof -> [];
-        {ok, Term} -> [Term | terms(In)]
     end.
 
 row({push_session, {User, Host}, {Mega, Seconds, _}, Service, Node, Form}) ->
