@@ -80,18 +80,20 @@ func (p *restoreProgress) allowReads() { p.readsAllowed.Set(true) }
 // reads no registrations at first, and events have to wait. To limit this
 // delay, the Engine starts to read registrations after Config.StoreTimeout or
 // after the second error, whichever is earlier. If the registrations of an
-// account are read before it is restored, it only adopts the notifications of
-// its snapshot. Its phones can then ring twice. The limit applies even while
+// account are read before it is restored, it has decided without its snapshot.
+// Its phones can then ring twice. The limit applies even while
 // the Keeper answers steadily, because a longer wait would delay calls.
 func (e *Engine) restoreAll() {
 	timer := time.AfterFunc(e.cfg.StoreTimeout, e.restoring.allowReads)
 	defer timer.Stop()
 	defer e.restoring.allowReads()
-	seen := make(map[string]bool)
 	closing := e.rereadCtx.Done()
 	for n := 1; ; n++ {
 		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
-		err := e.hooks.kept.Call("", 0, func() error { return e.restoreUnseen(seen, limit) })
+		err := e.beginLease()
+		if err == nil {
+			err = e.hooks.kept.Call("", 0, func() error { return e.restoreShelves(e.ctx, limit) })
+		}
 		e.restoring.complete.Store(err == nil)
 		isDone := err == nil || e.ctx.Err() != nil
 		// The warning comes first, because Close can end after e.ops.Add(-1).
@@ -120,10 +122,11 @@ func (e *Engine) restoreAll() {
 	}
 }
 
-// restoreUnseen restores the Engine's accounts that are not in seen, and adds
-// them to it. The argument limit is the time for each snapshot.
-func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error {
-	ctx, cancel := context.WithCancel(e.ctx)
+// restoreUnseen restores the Engine's accounts from the shelf s, which ctx
+// selects. It skips those that an earlier call has restored. The argument limit
+// is the time for each snapshot.
+func (e *Engine) restoreUnseen(ctx context.Context, s *shelf, limit time.Duration) error {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := time.AfterFunc(limit, cancel)
 	defer timer.Stop()
@@ -145,9 +148,9 @@ func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error 
 		}
 		timer.Reset(limit)
 		reporter.Reset(patience)
-		if !seen[k.Account] && e.ownsSnapshot(k, logged) {
-			seen[k.Account] = true
-			e.restoreOne(k)
+		if !s.restored[k.Account] && e.ownsSnapshot(k, logged) {
+			s.restored[k.Account] = true
+			e.restoreOne(k, s)
 		}
 	}
 	e.restoring.failed.Add(skipped.Load())
@@ -179,7 +182,7 @@ func (e *Engine) restoreUnseen(seen map[string]bool, limit time.Duration) error 
 //
 // After a restart, the unread count can include messages that the phone has
 // fetched.
-func (e *Engine) restoreOne(k Kept) {
+func (e *Engine) restoreOne(k Kept, from *shelf) {
 	now := e.now()
 	a, err := RestoreAccount(k.Account, e.policy.Load(), k.State)
 	if err != nil {
@@ -193,6 +196,12 @@ func (e *Engine) restoreOne(k Kept) {
 	s := e.shard(k.Account)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if e.closed.Load() {
+		return
+	}
+	for _, an := range e.handover.answers.of(k.Account) {
+		a.repeatAnswer(an, now, &eff)
+	}
 	en := s.accounts.Get(k.Account)
 	if en == nil {
 		en = s.addAccount(e, k.Account)
@@ -203,9 +212,13 @@ func (e *Engine) restoreOne(k Kept) {
 	if a.hasUnsent() { // most snapshots have only a history
 		e.restoring.restored.Add(1)
 	}
-	en.stored.exists = true
-	if en.Loaded() { // the Engine may already have made Decisions
-		en.adopt(a, now, &eff)
+	en.stored.markRestored()
+	e.handover.shelves.noteRestored(from, en.name)
+	if en.Loaded() || en.fresh.restored { // it has Decisions, or another shelf's state
+		if mustRead := en.adopt(a, now, &eff); mustRead {
+			en.fresh.restored = true
+		}
+		en.fresh.markOutdated() // the other process may have removed a device
 	} else {
 		en.replaceWith(a)
 		en.fresh.restored = true
@@ -274,9 +287,7 @@ var errClaimed = errors.New("push: Config.Store is a Keeper that another open En
 // Engine with the same Host uses the Keeper, because both would send the stored
 // notifications and overwrite each other's snapshots.
 //
-// claim cannot detect Engines of other processes. If several processes with one
-// Host share a database, the operator must separate them, for example with the
-// field Owner of sqlstore's Options.
+// claim cannot detect Engines of other processes. A Leaser separates those.
 func (e *Engine) claim() error {
 	host := e.cfg.Host
 	storeClaims.Lock()

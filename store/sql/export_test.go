@@ -4,8 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"io/fs"
-	"testing"
-	"time"
 )
 
 // Migrate exports migrate, for tests with their own migrations.
@@ -19,11 +17,3 @@ var Migrations = migrations
 
 // Name returns the folder of the dialect's migrations.
 func (d *Dialect) Name() string { return d.name }
-
-// AwaitKeepNotices lets no notice of Keep time out during a test, even if the
-// machine stalls. The test must not be parallel.
-func AwaitKeepNotices(t *testing.T) {
-	before := keepNoticeWait
-	t.Cleanup(func() { keepNoticeWait = before })
-	keepNoticeWait = time.Minute
-}

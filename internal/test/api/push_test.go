@@ -207,8 +207,8 @@ var exportedFuncs = map[string]any{
 
 	"ArchiveID": ArchiveID, "CheckEvent": CheckEvent, "Classify": Classify, "Enroll": Enroll,
 	"Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New, "NewAccount": NewAccount,
-	"NewMemoryStore": NewMemoryStore,
-	"NewService":     NewService, "Observers": Observers, "OpenAccount": OpenAccount,
+	"NewMemoryStore": NewMemoryStore, "ShelfOf": ShelfOf,
+	"NewService": NewService, "Observers": Observers, "OpenAccount": OpenAccount,
 	"ParseAffiliation": ParseAffiliation, "ParseDisplayed": ParseDisplayed,
 	"ReadDisplayed": ReadDisplayed, "ParseRequest": ParseRequest, "ParseStanza": ParseStanza,
 	"ReadAffiliation": ReadAffiliation, "ReadReply": ReadReply, "ReadRequest": ReadRequest,

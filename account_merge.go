@@ -1,0 +1,164 @@
+package push
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/seen"
+)
+
+// This file merges the state that an account had in another process into the
+// state that it has in this one.
+
+// deriveHashKey derives the key for the account's hashes from seed, unless the
+// account has a key. Two states with the same key can be merged fully.
+func (a *Account) deriveHashKey(seed seen.Key) {
+	if a.hashKey == (seen.Key{}) {
+		swapped := seen.Key{seed[1], seed[0]}
+		a.hashKey = seen.Key{seed.Hash(a.name), swapped.Hash(a.name)}
+	}
+}
+
+// adopt merges old, another state of the same account without sessions, into a.
+// It reports whether a has gained registrations, which must be read.
+//
+// If both states have hashes, and their keys differ, adopt takes only the
+// pending notifications. Later events cannot withdraw these.
+func (a *Account) adopt(old *Account, now time.Time, eff *Effects) (mustRead bool) {
+	if old.hashKey != (seen.Key{}) && !a.usesHashKey() {
+		a.hashKey = old.hashKey
+	}
+	hasSameKey := a.hashKey == old.hashKey
+	old.Interrupted(now, eff)
+	if hasSameKey {
+		a.recent.Prepend(&old.recent)
+		a.adoptChats(old.chats)
+	}
+	a.lastRemembered = max(a.lastRemembered, old.lastRemembered)
+	a.lastSessionEnd = max(a.lastSessionEnd, old.lastSessionEnd)
+	for _, o := range old.regs {
+		i, exists := a.search(o.Key)
+		if !exists { // the device may have enabled push at the other process
+			a.regs = slices.Insert(a.regs, i, &registration{Key: o.Key})
+			a.regs[i].pace.awaitRead()
+			mustRead = true
+		}
+		r := a.regs[i]
+		if hasSameKey {
+			r.adoptMemory(o, a.policy, eff)
+		}
+		if hasSameKey || len(o.pace.waiting) > 0 {
+			r.unread += o.unread
+		}
+		a.adoptPending(r, o, now, eff)
+	}
+	return mustRead
+}
+
+// usesHashKey reports whether anything depends on a.hashKey.
+func (a *Account) usesHashKey() bool {
+	if c := a.chats; c != nil && len(c.calls)+len(c.written)+len(c.drafted) > 0 {
+		return true
+	}
+	return a.recent.Len() > 0 || slices.ContainsFunc(a.regs, func(r *registration) bool {
+		return r.hasHashes() || r.missing != nil || len(r.alerts()) > 0
+	})
+}
+
+// adoptChats takes each list of old that a lacks. old can be nil.
+func (a *Account) adoptChats(old *chatMemory) {
+	if old == nil {
+		return
+	}
+	if a.chats == nil {
+		a.chats = old
+		return
+	}
+	if len(a.chats.calls) == 0 {
+		a.chats.calls = old.calls
+	}
+	if len(a.chats.written) == 0 {
+		a.chats.written = old.written
+	}
+	if len(a.chats.drafted) == 0 {
+		a.chats.drafted = old.drafted
+	}
+}
+
+// adoptMemory puts the stanzas that o remembers before those of r. A stanza that
+// both know notifies only as r has decided.
+func (r *registration) adoptMemory(o *registration, p *Policy, eff *Effects) {
+	isKnown := func(ps pendingStanza) bool {
+		h := ps.idHash()
+		return r.findNotified(h) != nil || r.whyObsolete(h) != ReasonNone
+	}
+	o.drop(o.pace.withdraw(isKnown, ReasonDuplicate), ReasonDuplicate, eff)
+	for s := range r.notified.All() {
+		o.remember(s.Hash, s.Flags, s.At.Time(), p)
+		*o.notified.Find(s.Hash) = *s // with its other fields
+	}
+	r.notified = o.notified
+	r.deliveries.Prepend(&o.deliveries)
+}
+
+// adoptPending moves what is still to be sent from o to r.
+func (a *Account) adoptPending(r, o *registration, now time.Time, eff *Effects) {
+	if o.hasMissing() {
+		for _, s := range o.missing.stanzas {
+			a.expectEvent(r, &s.Stanza, a.fingerprint(&s.Stanza), now)
+		}
+	}
+	if len(o.pace.waiting) == 0 {
+		return
+	}
+	wasIdle := !r.pace.pending()
+	r.pace.adoptWaiting(&o.pace, a.policy)
+	if wasIdle && a.isConnected(r) { // as after a restart, where it connects later
+		a.recordReturn(r, now, eff)
+	}
+}
+
+// This part lets an answer at this process cancel the other one's alert.
+
+// An answer is an event by which the user has read a chat: her own message or
+// marker, or Displayed.
+//
+// Limit: Her lines in rooms are no answers, and a sender's retraction does not
+// reach the other process's alert either.
+type answer struct {
+	event Event
+	at    time.Time
+}
+
+// answerIn returns ev as an answer, if it is one.
+func (a *Account) answerIn(ev Event, now time.Time) (_ answer, ok bool) {
+	switch ev := ev.(type) {
+	case Displayed:
+		return answer{ev, now}, ev.UpTo != ""
+	case ArchiveAdded:
+		st := &ev.Stanza
+		isOwn := st.isMessage() && st.Type != MessageError && addr.Bare(st.From) == a.jid()
+		if _, reads := st.marksRead(); isOwn && reads && !st.History {
+			return answer{copyEvent(ev, withoutXML), now}, true
+		}
+	}
+	return answer{}, false
+}
+
+// withoutXML returns st without the field XML, which can be long.
+func withoutXML(st Stanza) Stanza {
+	st.XML = ""
+	return st
+}
+
+// repeatAnswer applies an answer that another state of the account has seen. If
+// it names no message, it reads only those that came at least a second earlier.
+func (a *Account) repeatAnswer(an answer, now time.Time, eff *Effects) {
+	switch ev := an.event.(type) {
+	case Displayed:
+		a.handleDisplayed(ev, now, eff)
+	case ArchiveAdded:
+		a.handleOwn(&ev.Stanza, signPlace{source: signQueued, arrival: toSeconds(an.at)}, now, eff)
+	}
+}

@@ -1,0 +1,92 @@
+package push
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/xmpp-push/push/internal/hostcall"
+)
+
+// This file contains the ability of a Keeper to serve overlapping processes.
+// engine_handover.go says how the Engine uses it.
+
+// Leaser is an optional ability of a [Keeper]. It lets processes with the same
+// Config.Host overlap, as in a rolling update. Package sqlstore implements it.
+//
+// Such a Keeper has numbered shelves, each with its own state for each account.
+// Keep and Kept use the shelf that [ShelfOf] returns, and Store.Remove deletes
+// an account's state from all shelves. Each Engine stores on a shelf that only
+// it holds. When an Engine has ended, another one takes its shelf, and sends the
+// notifications. This page shows how to add the ability:
+// https://github.com/xmpp-push/push/blob/main/docs/stores.md#rolling-updates
+type Leaser interface {
+	// Lease returns a new Lease for an Engine with the given Config.Host. It
+	// must not block. The Lease holds no shelf yet. If no other process can
+	// reach the data, Lease may return nil.
+	Lease(host string) Lease
+}
+
+// Lease is only for implementations of [Leaser]. It holds shelves for one
+// Engine. A shelf has at most one holder for each Host. A Lease must be safe for
+// simultaneous use.
+//
+// Keep and Kept must work whoever holds the shelf. So if a living holder is
+// taken for dead, a phone can ring twice, but no notification is lost.
+type Lease interface {
+	// Renew waits for no other holder. It does this:
+	//
+	//  1. It extends the hold on the shelves that the Lease still has.
+	//  2. If there are none, it takes the lowest shelf without a living holder.
+	//  3. It takes each shelf whose holder has ended or died.
+	//
+	// The Engine reads no state before a call has succeeded.
+	Renew(ctx context.Context) (LeaseStatus, error)
+	// Vacate gives up a shelf whose states the Engine has moved to its own. No
+	// other Lease needs to take that shelf.
+	Vacate(ctx context.Context, shelf int) error
+	// End gives up all shelves, so that another Lease takes them at its next
+	// renewal. [Engine.Close] calls it last. Afterwards, Renew takes no shelf.
+	End(ctx context.Context) error
+}
+
+// LeaseStatus is the result of [Lease.Renew].
+type LeaseStatus struct {
+	// Shelves lists the shelves that the Lease holds, in ascending order.
+	Shelves []int
+	// Shared reports whether another Lease for the Host holds a shelf.
+	Shared bool
+	// Expires reports whether the Lease counts as dead unless it is renewed.
+	// The Engine then calls Renew three seconds after each call at the latest.
+	// Otherwise the calls become rare while the Engine has no events.
+	Expires bool
+	// Seed is a random text that is stored once, and is the same for all
+	// Leases. From it, Engines derive the keys with which they hash the IDs of
+	// stanzas. If it is empty, reading a chat may not cancel a notification
+	// that the Engine has taken over.
+	Seed string
+}
+
+// ShelfOf is only for implementations of [Leaser]. It returns the shelf that a
+// call of Keep or Kept is for. That is 0 unless processes have overlapped.
+func ShelfOf(ctx context.Context) int {
+	c, ok := hostcall.OrBackground(ctx).Value(shelfKey{}).(*shelfChoice)
+	if !ok {
+		return 0
+	}
+	c.wasAsked.Store(true)
+	return c.shelf
+}
+
+// A shelfChoice tells the Keeper the shelf of a call. It travels in the context,
+// so that it passes the host's wrappers around the Keeper.
+type shelfChoice struct {
+	shelf    int
+	wasAsked atomic.Bool // the Keeper has called ShelfOf
+}
+
+type shelfKey struct{}
+
+// in returns a context for which ShelfOf returns c.shelf.
+func (c *shelfChoice) in(ctx context.Context) context.Context {
+	return context.WithValue(ctx, shelfKey{}, c)
+}
