@@ -1,6 +1,7 @@
 package ownapp
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -57,7 +58,7 @@ func (p *publisher) sendAPNs(ctx context.Context, n *push.Notification, it item)
 	// Since version 13, iOS ends an app that does not ring for a message to its
 	// VoIP token [voip]. So that token must get neither a missed call nor the
 	// end of a call.
-	if voip := voipToken(n.Options); voip != "" && it.Kind == kindCall {
+	if voip := option(n.Options, voipOption); voip != "" && it.Kind == kindCall {
 		return p.sendVoIP(ctx, n, voip, it)
 	}
 	return p.postAPNs(ctx, n, n.Node, it, apnsOrdinary(it))
@@ -89,19 +90,6 @@ func (p *publisher) sendVoIP(
 func isHex(token string) bool {
 	_, err := hex.DecodeString(token)
 	return err == nil && token != ""
-}
-
-// voipOption is the name of the publish option that stores the VoIP token.
-const voipOption = "voip"
-
-// voipToken returns the VoIP token in a device's publish options, or "".
-func voipToken(options []push.Field) string {
-	for _, f := range options {
-		if f.Var == voipOption && len(f.Values) > 0 {
-			return f.Values[0]
-		}
-	}
-	return ""
 }
 
 // isSilent reports whether an item shows no alert. If a caller gives up, an
@@ -155,7 +143,7 @@ func apnsAlert(it item) apnsMessage {
 // alertPayload returns the payload of an alert. For an item without a text, iOS
 // looks up loc-key in the app's strings.
 func alertPayload(it item) any {
-	alert := object{"title": it.Chat}
+	alert := object{}
 	if _, nickname, ok := strings.Cut(it.Sender, "/"); ok && it.ChatType == "room" {
 		alert["subtitle"] = nickname
 	}
@@ -167,9 +155,13 @@ func alertPayload(it item) any {
 	default:
 		alert["body"] = it.Text
 	}
-	// With mutable-content, an extension of the app can replace the address
-	// with a name, or fetch and decrypt the text.
-	aps := object{"alert": alert, "thread-id": it.Chat, "mutable-content": 1}
+	// With mutable-content, an extension of the app can add the sender's name,
+	// or fetch and decrypt the text.
+	aps := object{"alert": alert, "mutable-content": 1}
+	if it.Chat != "" {
+		alert["title"] = it.Chat
+		aps["thread-id"] = it.Chat
+	}
 	if it.Badge != nil {
 		aps["badge"] = *it.Badge
 	}
@@ -182,14 +174,15 @@ func alertPayload(it item) any {
 
 // collapseID returns the ID with which a second try replaces an alert, and the
 // end of a call replaces the call. It is a hash, because senders choose the
-// parts, and the header is limited to 64 bytes [requests].
+// parts, and the header is limited to 64 bytes [requests]. It must depend only
+// on the item, or Apple could find a hidden address by trying.
 func collapseID(it item) string {
 	var parts []string
 	switch {
 	case it.CallID != "":
-		parts = []string{"call", it.Account, it.Sender, it.CallID}
+		parts = []string{"call", cmp.Or(it.Account, it.Alias), it.Sender, it.CallID}
 	case it.StanzaID != "":
-		parts = []string{"message", it.Account, it.Sender, it.StanzaID}
+		parts = []string{"message", cmp.Or(it.Account, it.Alias), it.Sender, it.StanzaID}
 	default:
 		return ""
 	}

@@ -148,6 +148,8 @@ func fcmError(status int, body []byte) error {
 		return tryLater(cmp.Or(apple.StatusCode, status), text)
 	case apple != nil:
 		return appleError(cmp.Or(apple.StatusCode, status), apple.Reason)
+	case status == http.StatusBadRequest && saysTooBig(answer.Error.Message):
+		return errTooBig
 	case reason == "SENDER_ID_MISMATCH", status == http.StatusBadRequest:
 		// The token may be good, and the project or the payload wrong.
 		return refused(status, text)
@@ -155,4 +157,10 @@ func fcmError(status int, body []byte) error {
 	// Google advises against a retry after 401, 403 and 404 too [scale-fcm].
 	// But such a request succeeds once the server's key or URL is corrected.
 	return tryLater(status, text)
+}
+
+// saysTooBig reports whether the message of an error refuses the size of a
+// request. FCM has no code for that (firebase/firebase-admin-go#580).
+func saysTooBig(message string) bool {
+	return strings.Contains(message, "too big") || strings.Contains(message, "too large")
 }

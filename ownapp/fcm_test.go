@@ -166,3 +166,16 @@ func TestApplesOtherReasonsDoNotBlameKeyInFirebase(t *testing.T) {
 		assert.Equal(t, appleError(status, reason), err, reason)
 	}
 }
+
+func TestMessageTooLargeForFCM(t *testing.T) {
+	for _, message := range []string{"Android message is too big", "The message is too large."} {
+		with(t, tablet, func(t *testing.T, w *world) {
+			body := `{"error": {"status": "INVALID_ARGUMENT", "message": "` + message + `"}}`
+			w.answerNext(answer{status: 400, body: body})
+			w.receive(romeo, textHi)
+			requests := w.after(time.Hour)
+			require.Len(t, requests, 2)
+			assert.NotContains(t, string(requests[1].body), "Hi")
+		})
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/words"
 )
 
 // This file turns a notification into the data that the app gets.
@@ -34,6 +35,7 @@ const (
 type item struct {
 	Kind     string `json:"kind"` // a constant above, or the token of a push.Content
 	Account  string `json:"account,omitempty"`
+	Alias    string `json:"alias,omitempty"`
 	Chat     string `json:"chat,omitempty"`
 	ChatType string `json:"chat_type,omitempty"`
 	Sender   string `json:"sender,omitempty"`
@@ -47,6 +49,13 @@ type item struct {
 	Media   string    `json:"media,omitempty"`
 	Started time.Time `json:"started,omitzero"`
 	Action  string    `json:"action,omitempty"`
+}
+
+// hideAddresses removes all JIDs from the item, and with them the nicknames.
+func (it *item) hideAddresses() {
+	it.Account = ""
+	it.Chat = ""
+	it.Sender = ""
 }
 
 // A part is an item with the stanzas that it stands for.
@@ -129,12 +138,18 @@ func kindOf(n *push.Notification) string {
 
 // newItem returns an item of n without the details of a stanza.
 func newItem(n *push.Notification, kind string) item {
-	it := item{Kind: kind, Account: n.Account}
+	it := item{Kind: kind, Account: n.Account, Alias: aliasOf(n)}
 	isPing := n.Count == 0 // the server may want to clear the badge
 	if n.Unread > 0 || n.TellZero || isPing {
 		it.Badge = new(n.Unread)
 	}
 	return it
+}
+
+// aliasOf returns Tokens.Alias. A client that enables push over XMPP can have
+// sent a longer one, which would leave no room in the payload.
+func aliasOf(n *push.Notification) string {
+	return words.Prefix(option(n.Options, aliasOption), maxAliasBytes)
 }
 
 // describe returns the item for one stanza of n.
@@ -233,7 +248,7 @@ func fit(it item, payload func(item) any) item {
 	}
 	// The sender has chosen a huge address. The app has to fetch the details.
 	return item{
-		Kind: it.Kind, Badge: it.Badge, Quiet: it.Quiet,
+		Kind: it.Kind, Alias: it.Alias, Badge: it.Badge, Quiet: it.Quiet,
 		CallID: it.CallID, Started: it.Started, Action: it.Action,
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/stanzaxml"
 )
 
 // This file checks the tokens that an app sends.
@@ -17,9 +18,9 @@ type Tokens struct {
 	// Token is the device token of APNs, in hex. For FCM, it is an installation
 	// ID or a registration token.
 	//
-	// Token is the node of the registration, so logs and the inspector show it.
-	// A user who knows it can take it from its owner, who then gets no alerts
-	// until her app registers it again.
+	// Token is the node of the registration, so the inspector shows it. A user
+	// who knows it can take it from its owner, who then gets no alerts until
+	// her app registers it again.
 	Token string `json:"token"`
 	// VoIP is the token of Apple's PushKit, in hex. If empty, a call is sent as
 	// an ordinary alert. VoIP is ignored for FCM.
@@ -27,11 +28,33 @@ type Tokens struct {
 	// Register removes the account's other devices with this token, but not
 	// those of other accounts. So if a phone's Token changes together with its
 	// user, it can still get the calls of the previous user. The app must end a
-	// call at once if it does not have the call's account.
+	// call at once if it does not have the call's account or Alias.
 	VoIP string `json:"voip,omitempty"`
+	// Alias is a name that the app has made up for the account, with at most 64
+	// bytes. Each push repeats it, so that the app can tell its accounts apart
+	// although the vendor learns no address. It can be empty.
+	Alias string `json:"alias,omitempty"`
 }
 
 const maxTokenBytes = push.MaxNodeBytes // several times the length of today's tokens
+
+const maxAliasBytes = 64
+
+// These are the names of the publish options that store the fields of Tokens.
+const (
+	voipOption  = "voip"
+	aliasOption = "alias"
+)
+
+// option returns the value of one of a device's publish options, or "".
+func option(options []push.Field, name string) string {
+	for _, f := range options {
+		if f.Var == name && len(f.Values) > 0 {
+			return f.Values[0]
+		}
+	}
+	return ""
+}
 
 // key returns the key of the registration for t.
 func (t Tokens) key() push.Key { return push.Key{Service: t.Service, Node: t.Token} }
@@ -60,11 +83,14 @@ func (a *app) sharesTokensWith(other *app) bool {
 }
 
 // options returns the publish options of the registration for t.
-func (t Tokens) options() []push.Field {
-	if t.VoIP == "" {
-		return nil
+func (t Tokens) options() (options []push.Field) {
+	if t.VoIP != "" {
+		options = append(options, push.Field{Var: voipOption, Values: []string{t.VoIP}})
 	}
-	return []push.Field{{Var: voipOption, Values: []string{t.VoIP}}}
+	if t.Alias != "" {
+		options = append(options, push.Field{Var: aliasOption, Values: []string{t.Alias}})
+	}
+	return options
 }
 
 // checkTokens returns t as it is stored, or an error for the app's authors.
@@ -75,6 +101,9 @@ func (p *publisher) checkTokens(t Tokens) (Tokens, error) {
 	}
 	if len(t.Token) > maxTokenBytes || len(t.VoIP) > maxTokenBytes {
 		return t, fmt.Errorf("a token has more than %d bytes", maxTokenBytes)
+	}
+	if len(t.Alias) > maxAliasBytes || stanzaxml.CheckText(t.Alias) != nil {
+		return t, fmt.Errorf(`"alias" must be a text of at most %d bytes`, maxAliasBytes)
 	}
 	a := p.apps[t.Service]
 	if a == nil {

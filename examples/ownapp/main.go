@@ -113,6 +113,7 @@ func run(w io.Writer, logger *slog.Logger) error {
 		Client:  &http.Client{Transport: vendors},
 	}
 	cfg := push.Config{Host: "example.com", Store: store, Logger: logger}
+	own.IncludeSender = true // if Apple and Google may learn who writes to whom
 	cfg.Policy.CarryStanzas = true
 	cfg.Policy.IncludeBody = true // if Apple and Google may read the texts
 	cfg.Policy.MaxErrors = 100    // four days to notice a wrong environment

@@ -36,6 +36,7 @@ type appServer struct {
 func startAppServer(t *testing.T, domain string, store tokenStore) *appServer {
 	s := &appServer{store: store, replies: make(chan push.Reply, 100)}
 	own := ownapp.Config{
+		IncludeSender: true,
 		APNs: []ownapp.App{{
 			Service: appService, URL: "https://apns.invalid", BundleID: "com.example.chat",
 			AccessToken: func(context.Context) (string, error) { return "key", nil },

@@ -48,6 +48,7 @@ func (w *world) startOwnApp(cfg push.Config) {
 	token := func(context.Context) (string, error) { return "made-up", nil }
 	cfg.Policy.CarryStanzas = true
 	host, _, devices, err := ownapp.Start(ownapp.Config{
+		IncludeSender: true,
 		FCM: []ownapp.App{{Service: "fcm.example.com", AccessToken: token,
 			URL: "https://fcm.invalid/v1/projects/chat/messages:send"}},
 		APNs: []ownapp.App{{Service: "apns.example.com", AccessToken: token,

@@ -38,6 +38,7 @@ func bothWithApp(t *testing.T, body func(w *appWorld)) {
 	both(t, func(base *world) {
 		w := &appWorld{world: base, bodies: make(chan string, 100)}
 		own := ownapp.Config{
+			IncludeSender: true,
 			FCM: []ownapp.App{{
 				Service: appService, URL: "https://fcm.invalid", BundleID: "com.example.chat",
 				AccessToken: func(context.Context) (string, error) { return "key", nil },
