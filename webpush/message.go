@@ -7,6 +7,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -28,6 +29,8 @@ type message struct {
 	missed bool
 	// callID is the ID of the call that the message belongs to, or empty.
 	callID string
+	// started is when that call began, or zero if that is unknown.
+	started time.Time
 	// chat is the chat whose texts the message summarises, or empty.
 	chat string
 	// pressing is set if the message is sent even though the push service has
@@ -68,6 +71,7 @@ func messages(n *push.Notification) []message {
 				}
 			}
 		}
+		m.started = callStart(&part)
 		if m.class == push.ClassUrgent || m.callEnd || m.callID != "" {
 			calls = append(calls, m)
 		} else {
@@ -190,6 +194,29 @@ func callID(st *push.Stanza) string {
 	return st.Details.Call.ID
 }
 
+// callStart returns when the newest call in n began, or zero if that is unknown.
+func callStart(n *push.Notification) time.Time {
+	for _, c := range slices.Backward(n.Carried) {
+		if startsCall(&c.Stanza) && c.Stanza.Details != nil && c.Stanza.Details.Call != nil {
+			return c.Stanza.Details.Call.Sent
+		}
+	}
+	if n.Count == 1 { // otherwise Since can be the time of an earlier text
+		return n.Since
+	}
+	return time.Time{}
+}
+
+// ringTime returns how much longer the message's call rings, in whole seconds.
+// The result is at least a second, because the Engine still wants it to ring.
+func (m *message) ringTime() time.Duration {
+	if m.started.IsZero() {
+		return ttlCall
+	}
+	age := time.Since(m.started).Truncate(time.Second)
+	return min(max(ttlCall-age, time.Second), ttlCall)
+}
+
 // These constants say how long a push service keeps a message for a device that
 // is offline (RFC 8030 §5.2). Calls do not ring for longer than a minute.
 const (
@@ -208,8 +235,10 @@ func (m *message) setHeaders(h http.Header, topic string) {
 	ttl, urgency := ttlMessage, "high"
 	switch {
 	case m.missed: // nothing else tells an offline device of the call
-	case m.class == push.ClassUrgent || m.callEnd:
+	case m.callEnd:
 		ttl = ttlCall
+	case m.class == push.ClassUrgent:
+		ttl = m.ringTime()
 	case m.class == push.ClassPlain:
 		ttl, urgency = ttlWakeUp, "low"
 	}
