@@ -3,7 +3,9 @@ package pushhost
 import (
 	"crypto/rand"
 	"strconv"
+	"strings"
 
+	"github.com/xmpp-push/push"
 	parts "github.com/xmpp-push/push/internal/message"
 )
 
@@ -67,3 +69,12 @@ func randomID(key uint64) string { return parts.ChosenIDPrefix + rand.Text() + s
 
 // suffixOf returns the end of the IDs that the package chooses for a key.
 func suffixOf(key uint64) string { return "#" + strconv.FormatUint(key>>32, 36) }
+
+// mayBeChosenFor reports whether a stored ID ends like one that was chosen for
+// st. In the states of a0eaed26, that end is a hash of the whole text.
+func mayBeChosenFor(id string, st *push.Stanza) bool {
+	if strings.HasSuffix(id, suffixOf(keyOf(st))) {
+		return true
+	}
+	return st.ID == "" && strings.HasSuffix(id, suffixOf(hashWithText(st, st.Body)))
+}

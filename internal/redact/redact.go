@@ -4,7 +4,6 @@
 package redact
 
 import (
-	"crypto/sha256"
 	"slices"
 	"strconv"
 	"strings"
@@ -104,11 +103,8 @@ func MayBeGreeting(st *push.Stanza) bool {
 	return st.Content == push.ContentHeadline || addr.IsServer(st.From)
 }
 
-// checksum returns what stands for the text of a greeting. It has only one byte
-// of a hash, so that nobody can find a text by trying, not even a short code.
-func checksum(text string) string {
-	return removed + strconv.Itoa(int(sha256.Sum256([]byte(text))[0]))
-}
+// checksum returns what stands for the text of a greeting.
+func checksum(text string) string { return removed + strconv.Itoa(int(words.Checksum(text))) }
 
 // isChecksum reports whether s is a result of checksum.
 func isChecksum(s string) bool {

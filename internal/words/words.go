@@ -2,6 +2,7 @@
 package words
 
 import (
+	"crypto/sha256"
 	"strconv"
 	"unicode/utf8"
 )
@@ -35,6 +36,21 @@ func Abbreviate(s string, n int) string {
 		return s
 	}
 	return string(r[:n*2/3]) + "…" + string(r[len(r)-n/3+1:])
+}
+
+// Checksum returns one byte of a hash of a text. It tells most texts apart, but
+// nobody can find a text with it by trying, not even a short code. Whatever is
+// stored about a text may depend only on this byte, because several different
+// bytes would together reveal a code.
+func Checksum(text string) byte {
+	h := sha256.New()
+	var chunk [256]byte // the conversion of a whole text would allocate
+	for text != "" {
+		n := copy(chunk[:], text)
+		h.Write(chunk[:n])
+		text = text[n:]
+	}
+	return h.Sum(chunk[:0])[0]
 }
 
 // Plural returns a number with a noun, such as "1 device" or "2 devices". The
