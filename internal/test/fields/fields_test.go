@@ -33,7 +33,7 @@ Effects       Effects.copyTo
 Effects       Effects.isEmpty
 Effects       cluster/jetstream/internal/partition:State.addAffected
 Verdict       trace:RecordedOf Match
-Observer      Observers Quick
+Observer      Observers Quick Omitted
 Offer         Offer.Features
 Reply         trace:Writer.Reply
 Reply         trace:readPublish
