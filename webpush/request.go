@@ -9,6 +9,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/enable"
 	"github.com/xmpp-push/push/internal/stanzaxml"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -47,6 +48,9 @@ func IsRequest(n xml.Name) bool {
 // allowed is refused with cancel/not-allowed, here or by the Engine.
 func (p *Publisher) ParseRequest(session push.SessionID, data []byte) (*push.Request, error) {
 	r, err := convertRequest(data)
+	if errors.Is(err, stanzaxml.ErrLimit) {
+		return refuseLarge(session, data, err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -60,6 +64,22 @@ func (p *Publisher) ParseRequest(session push.SessionID, data []byte) (*push.Req
 	if ev, ok := q.Event.(push.PushEnable); ok && q.Refusal == nil {
 		p.setEndpoint(q, ev, r)
 	}
+	return q, nil
+}
+
+// refuseLarge returns the refusal of a request that exceeds the limits of a
+// stanza. If data is no request, it returns limitErr.
+func refuseLarge(session push.SessionID, data []byte, limitErr error) (*push.Request, error) {
+	outline := stanzaxml.Outline(data)
+	if r, _ := convertRequest(outline); r != nil {
+		outline = r.iq
+	}
+	q, err := push.ParseRequest(session, outline)
+	if err != nil {
+		return nil, limitErr
+	}
+	q.Event = nil
+	q.Refusal = enable.TooLarge()
 	return q, nil
 }
 

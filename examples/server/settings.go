@@ -63,8 +63,9 @@ func readSettings(file string, p push.Policy, warn func(string)) (push.Policy, e
 
 var (
 	lineEnd = regexp.MustCompile(`\r\n?|\n`)
-	// A # within a word, as in a URI, does not begin a comment.
-	lineComment = regexp.MustCompile(`(^|\s)#.*`)
+	// A # within a word, as in a URI, does not begin a comment. Text from a
+	// web page can have no-break or invisible spaces.
+	lineComment = regexp.MustCompile(`(^|[\s\p{Z}\p{Cf}]+)#.*`)
 )
 
 func splitLines(text []byte) []string { return lineEnd.Split(string(textfile.UTF8(text)), -1) }

@@ -24,6 +24,8 @@ var settingsFiles = map[string]push.Policy{
 	"\ufeffgrace=3m\r\nmax-errors=7\r\n":   {Grace: 3 * time.Minute, MaxErrors: 7},
 	"# caf\xe9\rgrace=1m\r\rgrace=3m":      {Grace: 3 * time.Minute},
 	"\tstand-in\t= It's new  # or old\n":   {StandIn: "It's new"},
+	"stand-in=News\u00a0# from a page":     {StandIn: "News"},
+	"stand-in=News \u200b# from a page":    {StandIn: "News"},
 	`stand-in = "New in #go" # a "room"`:   {StandIn: "New in #go"},
 	"stand-in='a=b'":                       {StandIn: "a=b"},
 	"contact=https://example.com/#contact": {Contact: "https://example.com/#contact"},

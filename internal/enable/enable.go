@@ -183,3 +183,12 @@ func (p *Payload) addFormSize(texts ...string) {
 		p.tooLarge("the form is larger than %d bytes", MaxFormBytes)
 	}
 }
+
+// TooLarge returns the refusal of a request that exceeds the limits of a stanza.
+func TooLarge() *stanza.Error {
+	const format = "the request has too many attributes, or over %d bytes or %d levels"
+	text := fmt.Sprintf(format, stanzaxml.MaxBytes, stanzaxml.MaxDepth)
+	return &stanza.Error{
+		Type: stanza.Modify, Condition: stanza.NotAcceptable, Text: map[string]string{"en": text},
+	}
+}

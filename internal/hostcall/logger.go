@@ -10,14 +10,15 @@ import (
 
 // Logger returns a logger that passes its records to l. It keeps working if the
 // handler of l panics, hangs or ends its goroutine. While the handler hangs,
-// the logger drops further records. If l is nil, it logs nothing.
+// the logger drops further records. It cuts off long texts, as [Bounded] does.
+// If l is nil, it logs nothing.
 func Logger(l *slog.Logger) *slog.Logger {
 	if l == nil {
 		return slog.New(slog.DiscardHandler)
 	}
 	calls := &Func{Name: "Logger", Line: line.Line{Slots: Slots}, MaxHanging: 1}
 	queries := &Func{Name: "Logger", MaxHanging: 1}
-	return slog.New(&guardedHandler{l.Handler(), calls, queries})
+	return slog.New(&guardedHandler{Bounded(l).Handler(), calls, queries})
 }
 
 // New returns a Func whose first panic is logged to l, or to slog.Default if l

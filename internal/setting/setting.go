@@ -132,6 +132,9 @@ func ParseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil { // such as "0", which has no unit
 		return d, nil
 	}
+	if mayBeMonths.MatchString(text) {
+		return 0, fmt.Errorf("must have m for minutes, or 30d for a month, not %.64q", text)
+	}
 	d, ok := parseDuration(strings.ToLower(strings.TrimSpace(text)))
 	if !ok {
 		return 0, fmt.Errorf("must be a duration with a unit, such as 30s, 5m, 12h or 3d, "+
@@ -141,8 +144,7 @@ func ParseDuration(text string) (time.Duration, error) {
 }
 
 // DurationVar is like f.DurationVar, but the flag accepts the same durations as
-// a setting. The exception is the unit M: with "purge -older 6M", somebody who
-// means months would delete nearly everything.
+// a setting.
 func DurationVar(f *flag.FlagSet, p *time.Duration, name string, value time.Duration,
 	usage string) {
 	*p = value
@@ -154,9 +156,6 @@ type durationFlag time.Duration
 func (d *durationFlag) String() string { return time.Duration(*d).String() }
 
 func (d *durationFlag) Set(text string) error {
-	if strings.HasSuffix(text, "M") {
-		return errors.New("write m for minutes, or 30d for a month")
-	}
 	value, err := ParseDuration(text)
 	*d = durationFlag(value)
 	return err
@@ -165,6 +164,9 @@ func (d *durationFlag) Set(text string) error {
 const day = 24 * time.Hour
 
 var (
+	// mayBeMonths matches a duration whose first unit is M. With "purge -older
+	// 6M", somebody who means months would delete nearly everything.
+	mayBeMonths  = regexp.MustCompile(`^[^A-Za-z]*M([^A-Za-z]|$)`)
 	durationPart = regexp.MustCompile(`^([0-9.]+) *([a-zµμ]+) *`)
 	longUnits    = map[string]time.Duration{
 		"millisecond": time.Millisecond, "sec": time.Second, "second": time.Second,

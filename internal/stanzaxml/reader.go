@@ -16,6 +16,9 @@ import (
 // ErrStanza is wrapped by all errors of this package. It is push.ErrStanza.
 var ErrStanza = errors.New("push: unusable stanza")
 
+// ErrLimit is wrapped too if a stanza exceeds a limit, such as MaxBytes.
+var ErrLimit = errors.New("too large")
+
 const (
 	// MaxBytes is push.MaxStanzaBytes.
 	MaxBytes = 1 << 20
@@ -68,7 +71,7 @@ func New(tokens xml.TokenReader) *Reader { return &Reader{Limit: MaxBytes, token
 func (r *Reader) Open() bool {
 	switch size := len(r.data) + len(r.src); {
 	case size > MaxBytes:
-		r.fail(fmt.Errorf("%d bytes, more than %d", size, MaxBytes))
+		r.fail(fmt.Errorf("%w: %d bytes, more than %d", ErrLimit, size, MaxBytes))
 	case r.hasData:
 		if r.data != nil {
 			r.src = string(r.data)
@@ -170,7 +173,7 @@ func (r *Reader) next() bool {
 		r.fail(fmt.Errorf("at byte %d: %w", r.pos, err))
 	}
 	if r.pos > r.Limit {
-		r.fail(fmt.Errorf("more than %d bytes", r.Limit))
+		r.fail(fmt.Errorf("%w: more than %d bytes", ErrLimit, r.Limit))
 	}
 	return r.err == nil
 }

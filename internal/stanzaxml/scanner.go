@@ -65,8 +65,8 @@ var (
 	)
 	errDuplicate = fmt.Errorf("%w: duplicate attribute", errSyntax)
 	errReference = fmt.Errorf("%w: a reference that XMPP does not allow", errSyntax)
-	errDepth     = fmt.Errorf("elements are nested deeper than %d", MaxDepth)
-	errAttrs     = fmt.Errorf("more than %d attributes", maxAttrs)
+	errDepth     = fmt.Errorf("%w: elements are nested deeper than %d", ErrLimit, MaxDepth)
+	errAttrs     = fmt.Errorf("%w: more than %d attributes", ErrLimit, maxAttrs)
 )
 
 // scan reads the next token.
