@@ -207,7 +207,7 @@ func (f *fileWriter) createFile(at time.Time, engine *engineInfo) bool {
 	if cfg.Compress {
 		f.current.gzip = gzip.NewWriter(&f.current.buf)
 	}
-	f.writeLine(f.encoder.Config(engine.started, engine.host, *engine.policy))
+	f.writeLine(f.encoder.First(engine.started, engine.host, *engine.policy, 0))
 	f.recorder.updateStats(func(s *RecorderStats) { s.Files++ })
 	return true
 }
