@@ -83,13 +83,14 @@ func (d *Dispatcher) accountSkew() time.Duration {
 	return d.skew()
 }
 
-// shiftTimes adds d to n.Since, n.Due and the times of the calls in n.
+// shiftTimes adds d to the times that the Engine has set in n.
 func shiftTimes(n *Notification, d time.Duration) {
 	if d == 0 {
 		return
 	}
 	n.Since = n.Since.Add(d)
 	n.Due = n.Due.Add(d)
+	n.Enabled = n.Enabled.Add(d)
 	n.Carried = slices.Clone(n.Carried)
 	for i := range n.Carried {
 		st := &n.Carried[i].Stanza

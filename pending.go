@@ -296,6 +296,7 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 		TellZero: p.hasBadge,
 		Options:  r.Options,
 		Wishes:   r.Wishes,
+		Enabled:  r.enabled.Time(),
 		Contact:  a.policy.Contact,
 		Since:    p.flight.firstArrival().Time(),
 		Due:      p.flightDue().Time(),

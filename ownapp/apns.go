@@ -205,7 +205,7 @@ func (p *publisher) postAPNs(
 		return err
 	}
 	app := p.apps[n.Service]
-	translate := apnsError
+	translate := func(status int, body []byte) error { return deviceError(n, status, body) }
 	if m.pushType == "voip" {
 		translate = voipError
 	}
@@ -216,6 +216,22 @@ func (p *publisher) postAPNs(
 		accessToken: app.AccessToken,
 		translate:   translate,
 	})
+}
+
+// deviceError translates an answer for the token of n's device. With the status
+// 410, APNs says since when the token is dead. That does not hold if the app has
+// registered the token later [responses].
+//
+// Limit: An equal request within push.RenewAfter does not change n.Enabled. The
+// device is then disabled until the app's next request.
+func deviceError(n *push.Notification, status int, body []byte) error {
+	var answer struct{ Timestamp int64 }
+	_ = json.Unmarshal(body, &answer) // the answer of a proxy has no time
+	isOutdated := answer.Timestamp > 0 && time.UnixMilli(answer.Timestamp).Before(n.Enabled)
+	if status == http.StatusGone && isOutdated {
+		return errRegisteredSince
+	}
+	return apnsError(status, body)
 }
 
 // apnsError translates an answer of APNs [responses].

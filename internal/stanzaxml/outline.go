@@ -24,8 +24,9 @@ func Outline(data []byte) []byte {
 	}
 	root, child := tags[0], tags[1]
 	b := AppendAttr([]byte("<"+root.Name.Local), "xmlns", root.Name.Space)
+	common := []string{"to", "from", "id", "type"}
 	for _, a := range root.Attr {
-		if a.Name.Space == "" && slices.Contains([]string{"to", "from", "id", "type"}, a.Name.Local) {
+		if a.Name.Space == "" && slices.Contains(common, a.Name.Local) {
 			b = AppendAttr(b, a.Name.Local, a.Value)
 		}
 	}

@@ -21,7 +21,7 @@ import (
 // This file tests the border between the core and the shell of package push.
 
 // shellFile matches the files of package push that are not part of the core.
-var shellFile = regexp.MustCompile(`^(engine.*|push.*|request|router|store.*)\.go$`)
+var shellFile = regexp.MustCompile(`^(engine.*|push.*|request|router.*|store.*)\.go$`)
 
 // impureName matches the names of other packages that the core must not use.
 var impureName = regexp.MustCompile(
