@@ -77,7 +77,7 @@ func (a *Account) Next() time.Time {
 		}
 	}
 	for _, s := range a.sessions {
-		next = deadline.Earlier(next, s.wakeAt.Time())
+		next = deadline.Earlier(next, s.nextWakeUp().Time())
 	}
 	return next
 }
@@ -99,7 +99,7 @@ func (a *Account) Next() time.Time {
 func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 	e = e.orNew()
 	for _, s := range a.sessions {
-		if s.wakeAt != 0 && toInstant(now) >= s.wakeAt {
+		if at := s.nextWakeUp(); at != 0 && toInstant(now) >= at {
 			a.wakeBeforeExpiry(s, now, e)
 		}
 	}
@@ -223,14 +223,19 @@ func (a *Account) Interrupted(now time.Time, e *Effects) {
 // wakeBeforeExpiry schedules a silent wake-up, so that the client resumes the
 // session s before it expires (Policy.WakeBefore).
 func (a *Account) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
+	late := now.Sub(s.wakeAt.Time()).Truncate(time.Minute) // as after a restart
 	s.wakeAt = 0
-	if s.bound == nil || a.policy.traits(s.bound).Loud {
+	if a.policy.traits(s.bound).Loud || !s.needsWakeUp(a.policy) {
 		return
 	}
 	p := &s.bound.pace
 	p.add(arrival{kind: arrivalWakeUp, session: s, at: toInstant(now)}, a.policy)
 	p.schedule(timing{sendAt: toInstant(now)})
-	e.addAdvice(a.name, s, a.policy.WakeBefore, ReasonWake)
+	// The advice prolongs a session that was restored without the field Since.
+	// The default must not do that, because the phone may be lost.
+	if left := a.policy.WakeBefore - late; left > 0 && !a.policy.wakesByDefault() {
+		e.addAdvice(a.name, s, left, ReasonWake)
+	}
 }
 
 // dropExpired drops waiting stanzas that are too old. If a call can no

@@ -1,6 +1,7 @@
 package pushhost
 
 import (
+	"crypto/rand"
 	"slices"
 	"time"
 
@@ -208,6 +209,21 @@ func (a *accountState) privateCopies(st *push.Stanza, now time.Duration) *messag
 	m := &message{key: key, at: now}
 	a.remember(m, now+recentFor)
 	return m
+}
+
+// linkPrivateCopy gives all copies of the private message st one origin-id. The
+// Engine otherwise recognises a copy by the time since the first one, which is
+// too long if the Engine lags behind.
+func (a *accountState) linkPrivateCopy(st *push.Stanza) {
+	isPrivate := st.Details != nil && st.Details.Private && st.Class == push.ClassImportant
+	if !isPrivate || len(a.sessions) < 2 || st.MessageID == "" || st.OriginID != "" {
+		return
+	}
+	copies := a.privateCopies(st, a.host.now())
+	if copies.id == "" {
+		copies.id = rand.Text()
+	}
+	st.OriginID = copies.id
 }
 
 // deliveredPrivately is called when the session gets a private message.

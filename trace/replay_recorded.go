@@ -129,7 +129,10 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 	n, ok := a.Begin(s.Key, now, e)
 	r.reportEffects(a, e, now)
 	if !ok {
-		if a.mayHavePending(s.Key) { // the notification was restored from the Store
+		// The notification was restored from the Store, or it is the wake-up of
+		// a session that was hibernated before the recording began.
+		isWakeUp := s.Count == 0 && s.Class == push.ClassPlain.String()
+		if a.mayHavePending(s.Key) || isWakeUp && a.startUnknown {
 			r.excludeAccount(a)
 		}
 		const text = "nothing to send, recorded was a publish"

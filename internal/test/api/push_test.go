@@ -162,7 +162,7 @@ func TestConfigFields(t *testing.T) {
 
 func TestPolicyFields(t *testing.T) {
 	negative := configtest.Values{Refused: []any{-1, configtest.Least}}
-	// Longer than RetryMax or MaxResume.
+	// Longer than RetryMax.
 	tooLong := configtest.Values{Refused: []any{-1, configtest.Least, configtest.Most}}
 	all, flag := configtest.Values{}, configtest.Values{Works: []any{true}}
 	service := func(jid string, interval time.Duration) *ServiceTable {
@@ -184,7 +184,7 @@ func TestPolicyFields(t *testing.T) {
 		"AskAgain": all,
 		"Expire":   negative, "ExpireImportant": negative, "ExpireUrgent": negative,
 		"RetryMin": tooLong, "RetryMax": {Refused: []any{-1, configtest.Least, 1}},
-		"WakeBefore":   tooLong,
+		"WakeBefore":   {Refused: []any{configtest.Most}},
 		"ReplyTimeout": negative, "Remember": negative, "RememberFor": negative,
 		"MaxErrors":         negative,
 		"MaxErrorsUnproven": negative, "MaxRefusals": negative, "DisableAfter": negative,
