@@ -210,7 +210,7 @@ func (s *Server) Close(ctx context.Context) error {
 	// components and the link, which carry its last notifications.
 	stop := s.reportedUntil()
 	err := s.push.Close(ctx)
-	if err == nil {
+	if !losesAlerts(err) {
 		s.saveStop(stop)
 	}
 	if s.link != nil {

@@ -151,6 +151,7 @@ func (l *lease) begin(ctx context.Context) (push.LeaseStatus, error) {
 	}
 	status, err := l.renew(ctx, filled)
 	l.hasBegun = err == nil
+	l.s.checkpoints.Plan() // a killed server may have left changes in the log
 	return status, err
 }
 
@@ -210,11 +211,12 @@ func (l *lease) Vacate(ctx context.Context, shelf int) error {
 	return l.register.vacate(ctx, shelf)
 }
 
-// End implements push.Lease.
+// End implements push.Lease. It is also the only sign that a server stops.
 func (l *lease) End(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.hasEnded = true
+	defer l.s.checkpoints.Finish(ctx)
 	return l.register.end(ctx)
 }
 

@@ -67,8 +67,8 @@ type leaseRow struct {
 
 // heartbeat returns the state. If that is damaged, it is very old.
 func (row *leaseRow) heartbeat() (b heartbeat) {
-	p := &b.process
-	_, _ = fmt.Sscan(string(row.state), &b.at, &b.databaseStart, &b.backend, &p.space, &p.pid, &p.id)
+	_, _ = fmt.Sscan(string(row.state), &b.at, &b.databaseStart, &b.backend,
+		&b.process.space, &b.process.pid, &b.process.id)
 	return b
 }
 
@@ -219,7 +219,8 @@ func (r *rowRegister) isAlive(ctx context.Context, row leaseRow) (bool, error) {
 	const query = "SELECT EXISTS (SELECT FROM pg_stat_get_activity($1::int)) OR " +
 		databaseStart + " <> $2::bigint"
 	var mayBeConnected bool
-	err := r.s.db.QueryRowContext(ctx, query, beat.backend, beat.databaseStart).Scan(&mayBeConnected)
+	result := r.s.db.QueryRowContext(ctx, query, beat.backend, beat.databaseStart)
+	err := result.Scan(&mayBeConnected)
 	return mayBeConnected, err
 }
 

@@ -19,9 +19,7 @@ import (
 // (synchronous=FULL), and readers do not wait for writers (WAL). The caller
 // must close the database.
 //
-// On Windows, the file inherits the permissions of its folder instead. On
-// macOS, a commit need not survive a power failure, because Open does not set
-// SQLite's pragma fullfsync, which flushes the cache of the drive.
+// On Windows, the file inherits the permissions of its folder instead.
 //
 // Deleted data is overwritten in the file (secure_delete). The write-ahead log
 // beside it, path-wal, can contain that data until the database is closed.
@@ -41,6 +39,7 @@ func Open(path string) (*sql.DB, error) {
 		"busy_timeout(100)", // after that, sqlstore tries again until its context is done
 		"journal_mode(WAL)",
 		"synchronous(FULL)",
+		"fullfsync(ON)", // on macOS, fsync alone leaves the data in the drive's cache
 		"secure_delete(ON)",
 		"cache_size(-8192)", // 8 MB for each connection
 	}}

@@ -23,6 +23,7 @@ import (
 
 	_ "modernc.org/sqlite" // the driver "sqlite"
 
+	"github.com/xmpp-push/push/internal/checkpoint"
 	"github.com/xmpp-push/push/internal/filelock"
 )
 
@@ -63,6 +64,8 @@ type Keep struct {
 	connFree chan struct{} // holds a token while conn is free
 	// prepared contains the writer's prepared statements, by query.
 	prepared map[string]*sql.Stmt
+	// checkpoints keeps copies of the file complete. It is nil without a file.
+	checkpoints *checkpoint.Planner
 
 	// batchMu is locked for reading by each group of writes (see Whole). The
 	// writer locks it for writing while it empties the queue. So the queue then
@@ -167,10 +170,14 @@ func Open(dir, name string, schema []string, log *slog.Logger) (_ *Keep, err err
 		return nil, err
 	}
 	k.db.SetMaxIdleConns(4)
+	if k.Durable {
+		k.checkpoints = checkpoint.New(k.db)
+	}
 	if err := k.connect(schema); err != nil {
 		k.db.Close()
 		return nil, fmt.Errorf("%s: %w", filepath.Join(dir, name), err)
 	}
+	k.checkpoints.Plan() // for new tables, or the log of a crash
 	k.connFree <- struct{}{}
 	go k.write()
 	return k, nil
@@ -194,6 +201,7 @@ func (k *Keep) createFile(dir, name string) (string, error) {
 	}
 	pragmas := url.Values{"_pragma": {
 		"busy_timeout(1000)", "journal_mode(WAL)", "synchronous(FULL)",
+		"fullfsync(ON)", // on macOS, fsync alone leaves the data in the drive's cache
 		// 4,000 pages are 16 MB. Each checkpoint writes the busy pages of an
 		// index again, so checkpoints should be rare.
 		"wal_autocheckpoint(4000)",
@@ -410,6 +418,7 @@ func (k *Keep) commit(batch []op) (err error) {
 	}
 	<-k.connFree
 	defer func() { k.connFree <- struct{}{} }()
+	defer k.checkpoints.Plan()
 	if err := k.exec("BEGIN IMMEDIATE"); err != nil {
 		return err
 	}
@@ -506,7 +515,9 @@ func (k *Keep) Close() error {
 	for _, st := range k.prepared {
 		st.Close()
 	}
-	err := errors.Join(k.conn.Close(), k.db.Close())
+	err := k.conn.Close()
+	k.checkpoints.Finish(context.Background())
+	err = errors.Join(err, k.db.Close())
 	if k.lost != nil {
 		err = errors.Join(fmt.Errorf("keep: the last writes are lost: %w", k.lost), err)
 	}
