@@ -17,7 +17,7 @@ storage:
     path: jackal.db
 
 logger:
-  level: info   # debug also shows each decision of push, with the tokens of devices
+  level: info   # debug also shows each decision of push, with its account
 
 admin:
   bind_addr: 127.0.0.1
