@@ -1,4 +1,4 @@
-package docs
+package main
 
 import (
 	"context"
@@ -27,10 +27,10 @@ import (
 	"github.com/xmpp-push/push/pushtest"
 )
 
-// This file gives the server of events.md streams, an archive and offline
-// storage, and tests what pushtest.Integration says about it with Clients.
+// This file gives the server streams, an archive and offline storage, and
+// tests what pushtest.Integration says about it with Clients.
 
-// These are mistakes of the page's reader.
+// These are mistakes of a reader of docs/events.md.
 const (
 	textWithoutID     = "an unarchived text has no ID"
 	textWithAttribute = "an unarchived text has the attribute id"
@@ -41,7 +41,7 @@ const (
 	lateLoss          = "the end of the old connection hibernates a resumed session"
 )
 
-func TestIntegrationOfEventsPage(t *testing.T) {
+func TestIntegrationWithClients(t *testing.T) {
 	testenv.Long(t)
 	for _, c := range []struct {
 		build
@@ -160,7 +160,7 @@ type streamServer struct {
 	// mu guards the fields below, and those of the streams. All methods need
 	// it, except for serve and watch.
 	mu               sync.Mutex
-	page             server
+	server           server
 	streams          []*stream
 	archive, offline map[string][]push.Stanza          // by account
 	unreceived       map[string]map[string]push.Stanza // by account
@@ -186,11 +186,11 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		nodes:      make(map[string]bool),
 	}
 	route := func(_ context.Context, _ string, iq []byte) error {
-		s.page.iqReply(service(iq)[0])
+		s.server.iqReply(service(iq)[0])
 		return nil
 	}
-	require.NoError(t, s.page.start(push.NewMemoryStore(), route))
-	t.Cleanup(func() { assert.NoError(t, s.page.engine.Close(context.Background())) })
+	require.NoError(t, s.server.start(push.NewMemoryStore(), route))
+	t.Cleanup(func() { assert.NoError(t, s.server.engine.Close(context.Background())) })
 	go s.watch()
 
 	cfg := pushtest.ClientConfig{FailOnHints: b.failOnHints, Dial: func() (net.Conn, error) {
@@ -221,7 +221,7 @@ func (s *streamServer) watch() {
 		}
 		s.mu.Lock()
 		for _, c := range s.streams {
-			s.page.tick(s.ctx, c.session)
+			s.server.tick(s.ctx, c.session)
 			if s.firstSweep > 0 {
 				c.overdue = false // later stanzas wait for the next sweep
 			}
@@ -309,7 +309,7 @@ func (s *streamServer) attach(account string, request *element.Element, out chan
 			return nil
 		}
 		c.out = out
-		assert.NoError(s.t, s.page.resumed(s.ctx, c.session, hOf(request)))
+		assert.NoError(s.t, s.server.resumed(s.ctx, c.session, hOf(request)))
 		out <- fmt.Sprintf(`<resumed xmlns=%q h="%d"/>`, nsSM, c.handled)
 		for _, m := range c.unacked {
 			s.write(c, m)
@@ -325,7 +325,7 @@ func (s *streamServer) attach(account string, request *element.Element, out chan
 		s.unreceived[account] = make(map[string]push.Stanza)
 	}
 	c := &stream{session: &session{id: id, jid: jid, unreceived: s.unreceived[account]}, out: out}
-	s.page.bound(s.ctx, c.session)
+	s.server.bound(s.ctx, c.session)
 	if i := slices.IndexFunc(s.streams, func(c *stream) bool { return c.jid == jid }); i >= 0 {
 		s.end(s.streams[i])
 	}
@@ -344,12 +344,12 @@ func hOf(e *element.Element) uint32 {
 func (s *streamServer) receive(c *stream, e *element.Element, err error) {
 	isLost := err != nil && !errors.Is(err, element.ErrClosed)
 	if c.resumeID == "" && !isLost {
-		assert.NoError(s.t, s.page.heard(s.ctx, c.session))
+		assert.NoError(s.t, s.server.heard(s.ctx, c.session))
 	}
 	switch {
 	case isLost && c.resumeID != "" && !s.noResumption:
 		c.out = nil
-		s.page.connectionLost(s.ctx, c.session)
+		s.server.connectionLost(s.ctx, c.session)
 	case err != nil:
 		s.end(c)
 	case e.Is(nsSM, "enable"):
@@ -357,7 +357,7 @@ func (s *streamServer) receive(c *stream, e *element.Element, err error) {
 		const enabled = `<enabled xmlns=%q resume="%t" id=%q/>`
 		c.out <- fmt.Sprintf(enabled, nsSM, !s.noResumption, c.resumeID)
 	case e.Is(nsSM, "a"):
-		assert.NoError(s.t, s.page.acknowledged(s.ctx, c.session, hOf(e)))
+		assert.NoError(s.t, s.server.acknowledged(s.ctx, c.session, hOf(e)))
 	default:
 		c.handled++
 		s.handle(c, e.Set("from", c.jid))
@@ -370,12 +370,12 @@ func (s *streamServer) handle(c *stream, e *element.Element) {
 	case e.Name.Local == "iq" && s.noResumption:
 		c.out <- string(s.answer(c, e))
 		reply := push.Stanza{ID: rand.Text(), From: c.id.Account, To: c.jid, Kind: push.KindIQ}
-		s.page.deliver(s.ctx, c.session, reply)
+		s.server.deliver(s.ctx, c.session, reply)
 	case e.Name.Local == "iq":
 		s.send(c, parseWhole(rand.Text(), s.answer(c, e)))
 	case e.Name.Local == "presence" && e.Get("to") == "":
 		for _, m := range s.offline[c.id.Account] {
-			s.page.track(c.session, m)
+			s.server.track(c.session, m)
 			s.send(c, m)
 		}
 		delete(s.offline, c.id.Account)
@@ -392,7 +392,7 @@ func (s *streamServer) answer(c *stream, iq *element.Element) []byte {
 		return element.Error(iq, "cancel", "item-not-found").Append(nil)
 	}
 	s.nodes[iq.Find("enable").Get("node")] = true
-	reply, err := s.page.clientIQ(s.ctx, c.session, iq.Append(nil))
+	reply, err := s.server.clientIQ(s.ctx, c.session, iq.Append(nil))
 	assert.NoError(s.t, err)
 	switch {
 	case reply != nil:
@@ -434,9 +434,9 @@ func (s *streamServer) route(e *element.Element) {
 	switch {
 	case !strings.HasSuffix(sender, "@example.com"):
 	case isArchived:
-		s.page.sent(s.ctx, sender, m)
+		s.server.sent(s.ctx, sender, m)
 	default:
-		s.page.unarchived(s.ctx, sender, m)
+		s.server.unarchived(s.ctx, sender, m)
 	}
 	if account, _, _ := strings.Cut(m.To, "/"); strings.HasSuffix(account, "@example.com") {
 		s.deliver(account, m, isArchived)
@@ -469,15 +469,15 @@ func (s *streamServer) deliver(account string, m push.Stanza, isArchived bool) {
 		s.archive[account] = append(s.archive[account], m)
 		fallthrough
 	case s.mistake == alwaysArchived:
-		s.page.raise(s.ctx, push.ArchiveAdded{Account: account, Stanza: m})
+		s.server.raise(s.ctx, push.ArchiveAdded{Account: account, Stanza: m})
 	case s.mistake != unreportedCall || m.Content != push.ContentCall:
-		s.page.unarchived(s.ctx, account, m)
+		s.server.unarchived(s.ctx, account, m)
 	}
 	isDelivered := false
 	for _, c := range s.streams {
 		if m.To == c.id.Account || m.To == c.jid {
 			if m.Body != "" {
-				s.page.track(c.session, m)
+				s.server.track(c.session, m)
 			}
 			s.send(c, m)
 			isDelivered = true
@@ -492,12 +492,12 @@ func (s *streamServer) deliver(account string, m push.Stanza, isArchived bool) {
 func (s *streamServer) store(account string, m push.Stanza) {
 	if m.Body != "" {
 		s.offline[account] = append(s.offline[account], m)
-		s.page.stored(s.ctx, account, m)
+		s.server.stored(s.ctx, account, m)
 	}
 }
 
 func (s *streamServer) send(c *stream, m push.Stanza) {
-	s.page.deliver(s.ctx, c.session, m)
+	s.server.deliver(s.ctx, c.session, m)
 	s.write(c, m)
 }
 
@@ -509,7 +509,7 @@ func (s *streamServer) write(c *stream, m push.Stanza) {
 	c.out <- m.XML
 	if c.resumeID != "" {
 		c.out <- `<r xmlns="` + nsSM + `"/>`
-		s.page.requested(c.session)
+		s.server.requested(c.session)
 	}
 }
 
@@ -520,8 +520,8 @@ func (s *streamServer) end(c *stream) {
 		c.out <- `</stream:stream>`
 		c.out = nil
 	}
-	s.page.ended(s.ctx, c.session)
-	s.page.storeQueue(s.ctx, c.session, func(m push.Stanza) {
+	s.server.ended(s.ctx, c.session)
+	s.server.storeQueue(s.ctx, c.session, func(m push.Stanza) {
 		s.offline[c.id.Account] = append(s.offline[c.id.Account], m)
 	})
 }

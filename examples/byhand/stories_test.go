@@ -1,4 +1,4 @@
-package docs
+package main
 
 import (
 	"fmt"
@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// This file compares the server of events.md with package pushhost.
+// This file compares the server with package pushhost.
 
 const (
 	romeo     = "romeo@example.net/orchard"
@@ -40,9 +40,9 @@ var stories = []struct {
 	name string
 	play func(s *story)
 	want string // the phone's notifications
-	// If reason is set, the page's server sends byHand instead of want.
+	// If reason is set, the server sends byHand instead of want.
 	byHand, reason string
-	misuses        []string // the kinds that the page's Engine reports
+	misuses        []string // the kinds that the server's Engine reports
 }{{
 	name: "the app is open",
 	play: func(s *story) {
@@ -401,7 +401,7 @@ var stories = []struct {
 	reason: "Only pushhost concludes from a lasting connection that a message has arrived.",
 }}
 
-func TestServerOfEventsPageRingsLikePushhost(t *testing.T) {
+func TestRingsLikePushhost(t *testing.T) {
 	for _, c := range stories {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -413,12 +413,12 @@ func TestServerOfEventsPageRingsLikePushhost(t *testing.T) {
 				if c.reason != "" {
 					want = c.byHand
 				}
-				assert.Equal(t, want, s.pageService.String(), "by hand")
+				assert.Equal(t, want, s.serverService.String(), "by hand")
 				var kinds []string
-				for _, m := range s.page.engine.Misuses() {
+				for _, m := range s.server.engine.Misuses() {
 					kinds = append(kinds, m.Kind)
 				}
-				assert.Equal(t, c.misuses, kinds, s.page.engine.Misuses())
+				assert.Equal(t, c.misuses, kinds, s.server.engine.Misuses())
 			})
 		})
 	}

@@ -1,4 +1,4 @@
-package docs
+package main
 
 import (
 	"context"
@@ -18,19 +18,19 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// This file plays the stories of events_stories_test.go. Each step makes the
-// calls of hosts.md on a Host, and those of events.md on the page's server.
+// This file plays the stories of stories_test.go. Each step makes the calls of
+// docs/hosts.md on a Host, and those of docs/events.md on the server.
 
 // story is Juliet's account on both servers.
 type story struct {
-	t     *testing.T
-	ctx   context.Context
-	host  *pushhost.Host
-	page  server
-	apps  []*app // those with a session
-	phone *app   // it has enabled push
+	t      *testing.T
+	ctx    context.Context
+	host   *pushhost.Host
+	server server
+	apps   []*app // those with a session
+	phone  *app   // it has enabled push
 
-	hostService, pageService pushService
+	hostService, serverService pushService
 }
 
 // pushService records notifications, as in "important at 30s".
@@ -74,10 +74,10 @@ func newStory(t *testing.T) *story {
 	s.host, _, err = pushhost.New(s.hostService.start(), push.New)
 	require.NoError(t, err)
 	s.host.Resending = pushhost.ResendWithoutToClient
-	s.page.engine, err = push.New(s.pageService.start())
+	s.server.engine, err = push.New(s.serverService.start())
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		assert.NoError(t, s.page.engine.Close(context.Background()))
+		assert.NoError(t, s.server.engine.Close(context.Background()))
 		assert.NoError(t, s.host.Close(context.Background()))
 	})
 	s.phone = s.logIn("phone")
@@ -90,7 +90,7 @@ func (s *story) wait(d time.Duration) {
 	for range d / time.Second {
 		time.Sleep(time.Second)
 		for _, a := range s.apps {
-			s.page.tick(s.ctx, a.byHand)
+			s.server.tick(s.ctx, a.byHand)
 		}
 	}
 	synctest.Wait()
@@ -105,20 +105,20 @@ func (s *story) stop() {
 	s.apps = nil
 	var wg sync.WaitGroup
 	wg.Go(func() { assert.NoError(s.t, s.host.Close(s.ctx)) })
-	assert.NoError(s.t, s.page.stop(sessions, func(push.Stanza) {}))
+	assert.NoError(s.t, s.server.stop(sessions, func(push.Stanza) {}))
 	wg.Wait()
 }
 
 // interruptService lets the publishes of the next ten seconds fail.
 func (s *story) interruptService() {
-	for _, p := range []*pushService{&s.hostService, &s.pageService} {
+	for _, p := range []*pushService{&s.hostService, &s.serverService} {
 		p.mu.Lock()
 		p.downUntil = time.Now().Add(10 * time.Second)
 		p.mu.Unlock()
 	}
 }
 
-// stanza is a stanza with the ID that events.md prescribes.
+// stanza is a stanza with the ID that docs/events.md prescribes.
 type stanza struct{ id, xml string }
 
 func newStanza(xml string) stanza { return stanza{id: rand.Text(), xml: xml} }
@@ -152,7 +152,7 @@ func (s *story) archive(m stanza, to ...*app) stanza {
 	for _, a := range to {
 		sessions = append(sessions, a.byHand)
 	}
-	s.page.message(s.ctx, juliet, m.parsed(), sessions)
+	s.server.message(s.ctx, juliet, m.parsed(), sessions)
 	for _, a := range to {
 		a.write(m)
 	}
@@ -163,7 +163,7 @@ func (s *story) archive(m stanza, to ...*app) stanza {
 // pass delivers a message to all sessions, and does not archive it.
 func (s *story) pass(m stanza) stanza {
 	s.host.Message(juliet, "", pushhost.XML(m.xml))
-	s.page.unarchived(s.ctx, juliet, m.parsed())
+	s.server.unarchived(s.ctx, juliet, m.parsed())
 	for _, a := range s.apps {
 		a.deliver(m)
 	}
@@ -174,7 +174,7 @@ func (s *story) pass(m stanza) stanza {
 // store puts a stanza into offline storage.
 func (s *story) store(m stanza) {
 	s.host.Offline(juliet, pushhost.XML(m.xml))
-	s.page.stored(s.ctx, juliet, m.parsed())
+	s.server.stored(s.ctx, juliet, m.parsed())
 	synctest.Wait()
 }
 
@@ -196,7 +196,7 @@ func (s *story) bind(resource string) *app {
 		byHand: &session{id: push.SessionID{Account: juliet, ID: rand.Text()}, jid: jid},
 		onHost: s.host.Open(pushhost.Client{JID: jid}),
 	}
-	s.page.bound(s.ctx, a.byHand)
+	s.server.bound(s.ctx, a.byHand)
 	s.apps = append(s.apps, a)
 	a.send(`<presence/>`)
 	return a
@@ -219,14 +219,14 @@ func (a *app) enableManagement() {
 func (a *app) send(xml string) {
 	a.onHost.FromClient(pushhost.XML(xml))
 	if !a.isManaged {
-		require.NoError(a.t, a.page.heard(a.ctx, a.byHand))
+		require.NoError(a.t, a.server.heard(a.ctx, a.byHand))
 	}
 	synctest.Wait()
 }
 
 func (a *app) sendIQ(xml string) {
 	a.send(xml)
-	reply, err := a.page.clientIQ(a.ctx, a.byHand, []byte(xml))
+	reply, err := a.server.clientIQ(a.ctx, a.byHand, []byte(xml))
 	require.NoError(a.t, err)
 	if reply != nil {
 		a.deliver(newStanza(string(reply)))
@@ -238,7 +238,7 @@ func (a *app) answer(payload string) {
 	m := chat(a.byHand.jid, romeo, payload)
 	a.send(m.xml)
 	a.host.Message(juliet, m.id, pushhost.XML(m.xml))
-	a.page.sent(a.ctx, juliet, m.parsed())
+	a.server.sent(a.ctx, juliet, m.parsed())
 }
 
 // answerUnarchived is like answer, but the server does not archive the message.
@@ -246,22 +246,22 @@ func (a *app) answerUnarchived(payload string) {
 	m := chat(a.byHand.jid, romeo, payload)
 	a.send(m.xml)
 	a.host.Message(juliet, "", pushhost.XML(m.xml))
-	a.page.unarchived(a.ctx, juliet, m.parsed())
+	a.server.unarchived(a.ctx, juliet, m.parsed())
 }
 
 func (a *app) deliver(m stanza) {
-	a.page.deliver(a.ctx, a.byHand, m.parsed())
+	a.server.deliver(a.ctx, a.byHand, m.parsed())
 	a.write(m)
 }
 
 // deliverUnasked is like deliver, but no <r/> follows.
 func (a *app) deliverUnasked(m stanza) {
-	a.page.deliver(a.ctx, a.byHand, m.parsed())
+	a.server.deliver(a.ctx, a.byHand, m.parsed())
 	a.written++
 	a.onHost.ToClient(pushhost.XML(m.xml))
 }
 
-// write sends or queues a stanza that the page's server has already reported.
+// write sends or queues a stanza that the server has already reported.
 func (a *app) write(m stanza) {
 	a.written++
 	a.onHost.ToClient(pushhost.XML(m.xml))
@@ -274,7 +274,7 @@ func (a *app) requestAck() {
 		return
 	}
 	a.onHost.ToClient(pushhost.XML(`<r xmlns="urn:xmpp:sm:3"/>`))
-	a.page.requested(a.byHand)
+	a.server.requested(a.byHand)
 	if !a.hangs {
 		a.acknowledge(a.written)
 	}
@@ -282,26 +282,26 @@ func (a *app) requestAck() {
 
 func (a *app) acknowledge(h uint32) {
 	a.send(fmt.Sprintf(`<a xmlns="urn:xmpp:sm:3" h="%d"/>`, h))
-	require.NoError(a.t, a.page.acknowledged(a.ctx, a.byHand, h))
+	require.NoError(a.t, a.server.acknowledged(a.ctx, a.byHand, h))
 }
 
 func (a *app) cut() {
 	a.onHost.Disconnected()
-	a.page.connectionLost(a.ctx, a.byHand)
+	a.server.connectionLost(a.ctx, a.byHand)
 	synctest.Wait()
 }
 
 // resume resumes the session of an app that has received nothing of its queue.
 func (a *app) resume() {
 	a.onHost.Resumed(a.byHand.acked)
-	require.NoError(a.t, a.page.resumed(a.ctx, a.byHand, a.byHand.acked))
+	require.NoError(a.t, a.server.resumed(a.ctx, a.byHand, a.byHand.acked))
 	a.requestAck()
 }
 
 func (a *app) end() {
 	a.apps = slices.DeleteFunc(a.apps, func(other *app) bool { return other == a })
 	a.onHost.Close()
-	a.page.ended(a.ctx, a.byHand)
+	a.server.ended(a.ctx, a.byHand)
 	synctest.Wait()
 }
 
@@ -324,8 +324,8 @@ func (a *app) hear(nick, payload string) string {
 	m.xml = fmt.Sprintf(format, room, nick, a.byHand.jid, m.id, payload)
 	a.host.Message(juliet, "", pushhost.XML(m.xml))
 	parsed := m.parsed()
-	parsed.Info = &push.ChatInfo{Nick: "jul"} // the page leaves this to its reader
-	a.page.roomMessage(a.ctx, juliet, parsed, []*session{a.byHand})
+	parsed.Info = &push.ChatInfo{Nick: "jul"} // the server tracks no nicknames
+	a.server.roomMessage(a.ctx, juliet, parsed, []*session{a.byHand})
 	a.write(m)
 	return m.id
 }

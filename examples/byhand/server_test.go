@@ -1,4 +1,4 @@
-package docs
+package main
 
 import (
 	"bytes"
@@ -20,16 +20,6 @@ import (
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushtest"
-)
-
-// This file tests the server of events.md.
-
-const (
-	juliet  = "juliet@example.com"
-	message = `<message from="romeo@example.net/orchard" to="juliet@example.com" type="chat">
-		<body>Hi</body></message>`
-	enable = `<iq type="set" id="1">
-		<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone"/></iq>`
 )
 
 // network connects simulated clients to a server. It implements pushtest.Server
@@ -146,7 +136,7 @@ func (d *device) Close() {
 	d.server.ended(d.t.Context(), d.session)
 }
 
-func TestServerOfEventsPage(t *testing.T) {
+func TestIntegration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tb := testenv.WithoutHints(t)
 		pushtest.Integration(tb, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
@@ -155,7 +145,7 @@ func TestServerOfEventsPage(t *testing.T) {
 	})
 }
 
-func TestServerOfEventsPageLogsMistakes(t *testing.T) {
+func TestLogsMistakes(t *testing.T) {
 	var logged strings.Builder
 	log.SetOutput(&logged)
 	defer log.SetOutput(os.Stderr)
@@ -179,11 +169,11 @@ func TestStrictNamesTheOldConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)
 		s.phone.resume()
-		s.page.raise(s.ctx, push.HibernationStart{Session: s.phone.byHand.id})
+		s.server.raise(s.ctx, push.HibernationStart{Session: s.phone.byHand.id})
 		s.romeoWrites()
 		s.wait(time.Minute)
 		s.phone.cut()
-		misuses := s.page.engine.Misuses()
+		misuses := s.server.engine.Misuses()
 		assert.Len(t, misuses, 2)
 		for _, m := range misuses {
 			assert.Contains(t, m.Last, "old connection", m.Kind)
@@ -192,7 +182,7 @@ func TestStrictNamesTheOldConnection(t *testing.T) {
 }
 
 // The Store is down, and the Engine has room for only one of two messages.
-func TestServerOfEventsPageRaisesAgain(t *testing.T) {
+func TestRaisesAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var svc double.Publisher
 		var down atomic.Bool
@@ -223,7 +213,7 @@ func TestCarbonCopyIsParsedAsItsMessage(t *testing.T) {
 
 // The laptop's queue has an unarchived message, and the tablet's has its carbon
 // copy and that of a sent message. Both sessions end. The phone has none.
-func TestServerOfEventsPageStoresQueue(t *testing.T) {
+func TestStoresQueue(t *testing.T) {
 	const carbons = `xmlns="urn:xmpp:carbons:2"`
 	m := chat(romeo, laptopJID, text)
 	for name, c := range map[string]struct {
@@ -244,23 +234,23 @@ func TestServerOfEventsPageStoresQueue(t *testing.T) {
 				laptop.unreceived = make(map[string]push.Stanza)
 				tablet.unreceived = laptop.unreceived
 
-				s.page.track(laptop, parseWhole(m.id, []byte(m.xml)))
-				s.page.deliver(s.ctx, laptop, m.parsed())
-				s.page.deliver(s.ctx, tablet, m.wrapped("received", carbons).parsed())
+				s.server.track(laptop, parseWhole(m.id, []byte(m.xml)))
+				s.server.deliver(s.ctx, laptop, m.parsed())
+				s.server.deliver(s.ctx, tablet, m.wrapped("received", carbons).parsed())
 				sent := chat(laptopJID, "nurse@example.net", text)
-				s.page.deliver(s.ctx, tablet, sent.wrapped("sent", carbons).parsed())
-				require.NoError(t, s.page.acknowledged(s.ctx, laptop, c.laptopH))
-				require.NoError(t, s.page.acknowledged(s.ctx, tablet, c.tabletH))
+				s.server.deliver(s.ctx, tablet, sent.wrapped("sent", carbons).parsed())
+				require.NoError(t, s.server.acknowledged(s.ctx, laptop, c.laptopH))
+				require.NoError(t, s.server.acknowledged(s.ctx, tablet, c.tabletH))
 
 				var stored []string
 				store := func(m push.Stanza) { stored = append(stored, m.XML) }
 				for _, session := range []*session{tablet, laptop} {
-					s.page.ended(s.ctx, session)
-					s.page.storeQueue(s.ctx, session, store)
+					s.server.ended(s.ctx, session)
+					s.server.storeQueue(s.ctx, session, store)
 				}
 				time.Sleep(time.Minute)
 				assert.Equal(t, c.stored, stored)
-				assert.Equal(t, c.want, s.pageService.String())
+				assert.Equal(t, c.want, s.serverService.String())
 				assert.Empty(t, laptop.unreceived)
 			})
 		})
@@ -269,19 +259,19 @@ func TestServerOfEventsPageStoresQueue(t *testing.T) {
 
 // Only the laptop's queue has an unarchived message when the server stops. The
 // phone must ring, even if its session is the last to end.
-func TestServerOfEventsPageStoresQueuesAtStop(t *testing.T) {
+func TestStoresQueuesAtStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)
 		laptop := s.logIn("laptop").byHand
 		laptop.unreceived = make(map[string]push.Stanza)
 		m := chat(romeo, laptopJID, text).parsed()
-		s.page.track(laptop, m)
-		s.page.deliver(s.ctx, laptop, m)
+		s.server.track(laptop, m)
+		s.server.deliver(s.ctx, laptop, m)
 
 		var stored []push.Stanza
 		store := func(m push.Stanza) { stored = append(stored, m) }
-		require.NoError(t, s.page.stop([]*session{laptop, s.phone.byHand}, store))
+		require.NoError(t, s.server.stop([]*session{laptop, s.phone.byHand}, store))
 		assert.Equal(t, []push.Stanza{m}, stored)
-		assert.Equal(t, "important at 0s", s.pageService.String())
+		assert.Equal(t, "important at 0s", s.serverService.String())
 	})
 }

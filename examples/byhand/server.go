@@ -1,4 +1,4 @@
-package docs
+package main
 
 import (
 	"context"
@@ -9,8 +9,6 @@ import (
 
 	"github.com/xmpp-push/push"
 )
-
-// This file contains the server that events.md shows, and nothing else.
 
 type server struct {
 	engine *push.Engine
@@ -53,6 +51,8 @@ func (s *server) iqReply(xml []byte) {
 	}
 }
 
+// raise passes an event to the Engine, and logs mistakes. If the Engine refuses
+// the event because the Store fails, raise tries again until ctx ends.
 func (s *server) raise(ctx context.Context, event push.Event) {
 	for {
 		decision, err := s.engine.Handle(ctx, event)
@@ -73,10 +73,13 @@ func (s *server) raise(ctx context.Context, event push.Event) {
 	}
 }
 
+// bound is called when a client has bound a resource.
 func (s *server) bound(ctx context.Context, c *session) {
 	s.raise(ctx, push.SessionOpen{Session: c.id, JID: c.jid})
 }
 
+// ended is called when a session ends. A connected phone may never have
+// received its unacknowledged stanzas, so they notify it first.
 func (s *server) ended(ctx context.Context, c *session) {
 	if !c.hibernated && len(c.unacked) > 0 {
 		s.noAnswer(ctx, c)
@@ -84,7 +87,8 @@ func (s *server) ended(ctx context.Context, c *session) {
 	s.raise(ctx, push.SessionClose{Session: c.id})
 }
 
-// clientIQ returns the reply to a push request, and nil for other IQs.
+// clientIQ is called for each IQ of a client. It returns the reply to a push
+// request, and nil for other IQs.
 func (s *server) clientIQ(ctx context.Context, c *session, xml []byte) ([]byte, error) {
 	if displayed, err := push.ParseDisplayed(c.id, xml); err == nil {
 		s.raise(ctx, displayed)
@@ -103,6 +107,7 @@ func (s *server) clientIQ(ctx context.Context, c *session, xml []byte) ([]byte, 
 	return answer.AppendXML(nil), nil
 }
 
+// parse reads a stanza. from and to are used only if its XML cannot be read.
 func parse(id, from, to string, xml []byte) push.Stanza {
 	stanza, err := push.ParseStanza(id, xml)
 	if err != nil {
@@ -130,12 +135,13 @@ func (s *server) message(ctx context.Context, account string, m push.Stanza, to 
 }
 
 // unarchived is called for each other message that an account sends or
-// receives, unless step 7 applies. Call it before deliver or stored.
+// receives, unless roomMessage applies. Call it before deliver or stored.
 func (s *server) unarchived(ctx context.Context, account string, m push.Stanza) {
 	isCall := m.Content == push.ContentCall || m.Content == push.ContentCallEnd
 	s.raise(ctx, push.ArchiveAdded{Account: account, Stanza: m, NotArchived: !isCall})
 }
 
+// stored is called for each stanza that the server stores until the next login.
 func (s *server) stored(ctx context.Context, account string, m push.Stanza) {
 	s.raise(ctx, push.Offline{Account: account, Stanza: m})
 }
@@ -157,6 +163,7 @@ func (s *server) storeQueue(ctx context.Context, c *session, store func(push.Sta
 	}
 }
 
+// deliver is called for each stanza that a session is sent or has queued.
 func (s *server) deliver(ctx context.Context, c *session, stanza push.Stanza) {
 	c.unacked = append(c.unacked, stanza)
 	switch {
@@ -167,6 +174,7 @@ func (s *server) deliver(ctx context.Context, c *session, stanza push.Stanza) {
 	}
 }
 
+// connectionLost is called if the client can still resume its session.
 func (s *server) connectionLost(ctx context.Context, c *session) {
 	c.hibernated = true
 	inRoom := push.FactOf(c.inRoom)
@@ -224,12 +232,15 @@ func (s *server) acknowledged(ctx context.Context, c *session, h uint32) error {
 	return nil
 }
 
+// heard is called for anything that a client without stream management sends.
 func (s *server) heard(ctx context.Context, c *session) error {
 	err := s.acknowledged(ctx, c, uint32(len(c.unacked)))
 	c.acked = 0 // h counts from <enabled/>
 	return err
 }
 
+// roomMessage is called once for each message that a room sends to an account.
+// in lists the account's sessions in the room, including hibernated ones.
 func (s *server) roomMessage(ctx context.Context, account string, m push.Stanza, in []*session) {
 	event := push.RoomMessage{Account: account, Stanza: m}
 	for _, c := range in {
@@ -241,6 +252,8 @@ func (s *server) roomMessage(ctx context.Context, account string, m push.Stanza,
 	}
 }
 
+// stop ends the sessions, and closes the Engine. Its deadlines fit into
+// Docker's default of ten seconds.
 func (s *server) stop(sessions []*session, store func(push.Stanza)) error {
 	raising, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
