@@ -16,9 +16,9 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-// firstCalls returns the calls in the table of steps in hosts.md.
+// firstCalls returns the calls of steps 1 to 4 in the table of hosts.md.
 func firstCalls(t *testing.T) (calls []string) {
-	table := findAll(t, "hosts.md", `(?s)\| step \| calls \|\n.*?\n\n`)[0][0]
+	table := findAll(t, "hosts.md", `(?s)\| step \| calls \|.*?\n\| 5\. `)[0][0]
 	for _, m := range regexp.MustCompile("`([\\w.]+)`").FindAllStringSubmatch(table, -1) {
 		calls = append(calls, m[1])
 	}
