@@ -100,11 +100,10 @@ type Server struct {
 	Logger kitlog.Logger
 }
 
-// Config configures a Module. The zero value is ready to use.
+// Config configures a Module. Only Push.Store is required.
 type Config struct {
-	// Push configures the Engine, and needs a Store. The module sets its Host,
-	// Publisher and Resumption. If its Logger is nil, warnings and errors go to
-	// jackal's log.
+	// Push configures the Engine. The module sets its Host, Publisher and
+	// Resumption. If its Logger is nil, warnings and errors go to jackal's log.
 	Push push.Config
 	// AckRequest is how long a stanza may remain unacknowledged before the
 	// module requests an acknowledgement. If zero, the default of 10 seconds is
