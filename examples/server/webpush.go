@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"net/http"
 	"path/filepath"
+	"strings"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
@@ -39,6 +40,7 @@ type WebPush struct {
 // defaultContact returns the contact of a server whose operator has named none.
 // A server with a local name can only name its software.
 func defaultContact(domain string) string {
+	domain = strings.TrimSuffix(domain, ".") // a JID can end with a dot, but a mail address cannot
 	if contact := "mailto:postmaster@" + domain; !crypt.IsLocalContact(contact) {
 		return contact
 	}

@@ -683,8 +683,9 @@ func TestPush2CallTaken(t *testing.T) {
 func TestDefaultContact(t *testing.T) {
 	const project = "https://github.com/xmpp-push/push"
 	for domain, want := range map[string]string{
-		"example.org": "mailto:postmaster@example.org",
-		"localhost":   project, "chat.localhost": project, "chat.local": project,
+		"example.org":  "mailto:postmaster@example.org",
+		"example.org.": "mailto:postmaster@example.org",
+		"localhost":    project, "chat.localhost": project, "chat.local": project,
 	} {
 		if got := defaultContact(domain); got != want {
 			t.Errorf("defaultContact(%q) = %q, want %q", domain, got, want)
