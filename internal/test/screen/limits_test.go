@@ -90,10 +90,6 @@ var limits = map[string]limit{
 		story: "siskin dead: romeo romeo-corrects login",
 		place: "handleCorrection",
 	},
-	"text: before its correction, with Push 2.0": {
-		story: "push2 dead: romeo romeo-corrects",
-		place: "correctText",
-	},
 	"no wake-up: the alert's reply is missing": {
 		story: "plain asleep mute: romeo minute laptop-marks",
 		place: "markStaleIfSent",

@@ -330,8 +330,6 @@ func (s *screen) judgeText(n notification, subjects []*news) {
 		}
 	case n.Sender != m.chat:
 		s.fault("text: a wrong sender")
-	case n.Text == m.id && m.corrected != nil && s.app.push2:
-		s.fault("text: before its correction, with Push 2.0")
 	case n.Text == m.id && m.corrected != nil && s.connectedAt.After(m.sent.at):
 		s.fault("text: before its correction, and the phone has connected")
 	case n.Text == m.id && m.corrected != nil:
