@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 )
 
 // This file writes the changes of a registration's Health to the Store. They
@@ -35,7 +36,8 @@ func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
 	if isNew {
 		e.unwrittenCount.Add(1)
 	} else if isSuccess {
-		w.updates = slices.DeleteFunc(w.updates, hasKey)
+		isReplaced := func(up *healthUpdate) bool { return hasKey(up) && up.LoggedIn.IsZero() }
+		w.updates = slices.DeleteFunc(w.updates, isReplaced)
 	}
 	w.updates = append(w.updates, &healthUpdate{k, u})
 	e.startWriteBack(en)
@@ -61,6 +63,38 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 	if !isBusy && !en.backlog.pausesReads() && !e.storeHealth.IsFailing() {
 		e.startRead(en)
 	}
+}
+
+// storeOverdueLogins writes the result of Account.overdueLogins to the Store. A
+// registration has at most one unwritten login.
+func (e *Engine) storeOverdueLogins(en *entry, closed []*session) {
+	if !en.isNearLimit() || en.fresh.restored {
+		return
+	}
+	now := e.now()
+	for _, r := range en.overdueLogins(closed, now) {
+		isLogin := func(up *healthUpdate) bool { return up.key == r.Key && !up.LoggedIn.IsZero() }
+		isUnwritten := en.backlog != nil && slices.ContainsFunc(en.backlog.write.updates, isLogin)
+		if !isUnwritten && e.unwrittenCount.Load() < maxUnwritten {
+			e.storeLogin(en, r.Key, now)
+		}
+	}
+}
+
+// storeLogin queues the write of a login. The account gets the change as if it
+// had been read, so that a recording has it too.
+func (e *Engine) storeLogin(en *entry, k Key, now time.Time) {
+	login := Update{LoggedIn: now}
+	e.queueUpdate(en, k, login)
+	rs := en.Registrations()
+	i, _ := en.search(k)
+	login.applyTo(&rs[i])
+	var eff Effects
+	en.Load(rs, now, &eff)
+	if e.cfg.Observer != nil {
+		e.reportRead(en.name, now, rs)
+	}
+	e.applyAndReport(en, now, &eff)
 }
 
 // dropUpdates discards the health updates for which match returns true.

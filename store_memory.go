@@ -104,7 +104,7 @@ func (s *MemoryStore) Update(_ context.Context, account string, k Key, u Update)
 	if i < 0 {
 		return ErrNotRegistered
 	}
-	rs[i].Health = u.Apply(rs[i].Health)
+	u.applyTo(&rs[i])
 	return nil
 }
 

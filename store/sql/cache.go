@@ -30,14 +30,14 @@ type cacheShard struct {
 type cacheEntry struct {
 	next, prev *cacheEntry
 	account    string
-	readAt     time.Time // when the registrations were read from the database
 	listing
 }
 
 // listing is the result of reading an account.
 type listing struct {
 	registrations []push.Registration
-	unreadable    error // the result of unreadableError
+	unreadable    error     // the result of unreadableError
+	readAt        time.Time // when the read began
 }
 
 // newCache returns a cache for about size accounts, or nil if size is negative.
@@ -58,16 +58,6 @@ func (c *cache) shard(account string) *cacheShard {
 	return &c.shards[maphash.String(c.seed, account)%uint64(len(c.shards))]
 }
 
-// get returns a copy of the cached registrations. It returns false for an
-// unreadable account, so that the Engine calls List and learns of the fault.
-func (c *cache) get(account string) (rs []push.Registration, ok bool) {
-	l, ok := c.getListing(account)
-	if l.unreadable != nil {
-		return nil, false
-	}
-	return l.registrations, ok
-}
-
 // getListing returns a copy of the cached listing.
 func (c *cache) getListing(account string) (l listing, ok bool) {
 	if c == nil {
@@ -86,7 +76,9 @@ func (c *cache) getListing(account string) (l listing, ok bool) {
 	}
 	e.unlink()
 	s.push(e)
-	return listing{cloneAll(e.registrations), e.unreadable}, true
+	l = e.listing
+	l.registrations = cloneAll(l.registrations)
+	return l, true
 }
 
 // ticket returns a value for put. Call it before reading the account.
@@ -103,11 +95,11 @@ func (c *cache) ticket(account string) uint64 {
 // put caches a copy of rs, unless the account may have changed since ticket was
 // called.
 func (c *cache) put(account string, rs []push.Registration, readAt time.Time, ticket uint64) {
-	c.putListing(account, listing{registrations: rs}, readAt, ticket)
+	c.putListing(account, listing{registrations: rs, readAt: readAt}, ticket)
 }
 
 // putListing is like put, but also caches that the account is unreadable.
-func (c *cache) putListing(account string, l listing, readAt time.Time, ticket uint64) {
+func (c *cache) putListing(account string, l listing, ticket uint64) {
 	if c == nil {
 		return
 	}
@@ -124,7 +116,7 @@ func (c *cache) putListing(account string, l listing, readAt time.Time, ticket u
 	if len(s.entries) >= s.size {
 		s.remove(s.ring.prev)
 	}
-	e := &cacheEntry{account: account, readAt: readAt, listing: l}
+	e := &cacheEntry{account: account, listing: l}
 	s.entries[account] = e
 	s.push(e)
 }

@@ -191,3 +191,9 @@ func TestCachePutAgain(t *testing.T) {
 		t.Errorf("%d entries of %d accounts, want 3", n, c.len())
 	}
 }
+
+// get returns the cached registrations.
+func (c *cache) get(account string) (rs []push.Registration, ok bool) {
+	l, ok := c.getListing(account)
+	return l.registrations, ok
+}

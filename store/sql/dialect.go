@@ -51,6 +51,9 @@ type Dialect struct {
 	// statement and the numbers of two SQL parameters: the channel, and the
 	// ID of this Store.
 	notifyFormat string
+	// countDeleted is an expression that grows when registrations are deleted,
+	// if the database has one.
+	countDeleted string
 	// blockWriters, if set, is a statement that blocks other writers while
 	// Store.Replace replaces all rows.
 	blockWriters string
@@ -93,6 +96,7 @@ var sqliteDialect = Dialect{
 		WHERE type = 'index' AND name = ?1 AND tbl_name = ?2`,
 	// This statement deletes nothing, but locks the database for other writers.
 	lockAccounts:      "DELETE FROM {registrations} WHERE account = ''",
+	countDeleted:      "0",
 	equalOrNull:       "IS",
 	rowsPerInsert:     1,
 	maxTransactions:   1,
@@ -136,6 +140,7 @@ var postgresDialect = Dialect{
 	beforeCommit: "SET LOCAL lock_timeout = 0",
 	notifyFormat: `WITH changed AS (%s) SELECT * FROM changed
 		WHERE pg_notify($%d, $%d || ' ' || account) IS NOT NULL`,
+	countDeleted: "pg_stat_get_tuples_deleted('{registrations}'::regclass)",
 	blockWriters: "LOCK TABLE {registrations}, {kept} IN SHARE ROW EXCLUSIVE MODE",
 	// The times of a statement and of the transaction grow with the table, so
 	// they have no limit, as in pg_dump. The other limits still release the

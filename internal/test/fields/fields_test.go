@@ -65,9 +65,9 @@ Health        store/sql:record.values
 Health        trace:Reader.account
 Health        trace:Writer.Account
 Health        trace:sameHealth
-Update        Update.Apply
+Update        Update.Apply LoggedIn
 Update        Engine.queueUpdate Errors Refusals Failing Disabled Cause
-Update        Engine.resetHealth Failing Cause
+Update        Engine.resetHealth Failing Cause LoggedIn
 Update        store/sql:Store.updateStatement
 
 Features                 Features.Content

@@ -31,8 +31,8 @@ type Listener struct {
 	// to call Engine.Refresh with the account. After each connect, and after
 	// pushstore has restored a backup, any account may be out of date. Changed
 	// is then called with an empty account, and has to call Engine.RefreshAll.
-	// If Changed is nil, a deleted device can be notified for some more
-	// minutes.
+	// If Changed is nil, a restored device can stay silent while its user has a
+	// session.
 	//
 	// Calls do not overlap. The Listener waits at most a minute for Changed to
 	// return. Further notices are handled after that.

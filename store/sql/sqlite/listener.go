@@ -18,9 +18,9 @@ type Listener struct {
 	// required.
 	Store *sqlstore.Store
 	// Changed is called after a change. It has to call RefreshAll of each
-	// Engine that uses the Store. If Changed is nil, a deleted device can be
-	// notified for some more minutes. account is always empty, and exists so
-	// that the same function can be used for a postgres.Listener.
+	// Engine that uses the Store. If Changed is nil, a restored device can stay
+	// silent while its user has a session. account is always empty, and exists
+	// so that the same function can be used for a postgres.Listener.
 	Changed func(ctx context.Context, account string)
 	// Problem, if not nil, is called with errors of the database.
 	Problem func(error)
