@@ -88,8 +88,8 @@ func (r *changingRoster) Contact(context.Context, string, string) (bool, error) 
 
 // A stranger who has become a contact alerts, without an event.
 func TestNewContactAlerts(t *testing.T) {
-	const ignoresStrangers = `<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone">` +
-		`<ignore-unknown xmlns="tigase:push:filter:ignore-unknown:0"/></enable>`
+	const ignoresStrangers = `<enable xmlns="urn:xmpp:push:0" jid="push.example.net" ` +
+		`node="phone"><ignore-unknown xmlns="tigase:push:filter:ignore-unknown:0"/></enable>`
 	roster := new(changingRoster)
 	inHousehold(t, push.Config{Contacts: roster}, ignoresStrangers, func(h *household) {
 		h.phone.Disconnected()
