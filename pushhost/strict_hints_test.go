@@ -395,14 +395,9 @@ func TestHintOfMissingInfo(t *testing.T) {
 		{"the copy has Info too", "", reports(muted, muted)},
 		{"neither has Info", "", reports(text, text)},
 		{"the Info silences nothing", "", reports(notifying(wishes.NotifyAlways), text)},
-		{"another node has reported the next message", "", func(w *world) {
+		{"in a cluster", "", func(w *world) {
 			w.startWrapped(asNode)
-			s := w.login("phone")
-			s.Disconnected()
-			w.Message(juliet, "", muted)
-			s.ToClient(muted)
-			time.Sleep(time.Hour)
-			s.ToClient(fromRomeo(2, "<body>Hi</body>"))
+			reports(muted, text)(w)
 		}},
 		{"the mute has ended", "", func(w *world) {
 			s := w.login("phone")

@@ -19,7 +19,7 @@ import (
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
-// This file runs the commands for backups in README.md with NATS's own tool.
+// This file runs the commands for backups in cluster.md with NATS's own tool.
 
 // TestBackup copies all three streams, deletes everything and restores it.
 func TestBackup(t *testing.T) {
@@ -48,11 +48,11 @@ func TestBackup(t *testing.T) {
 	assert.Equal(t, "s", got.Options[0].Values[0])
 }
 
-// TestBackupInOwnNATS adds the user for backups to the README's configuration.
+// TestBackupInOwnNATS adds the user for backups to the guide's configuration.
 func TestBackupInOwnNATS(t *testing.T) {
 	t.Parallel()
 	b := newBackup(t)
-	withUser := "users = [" + commands(t, "README.md", "## Backups", 2)
+	withUser := "users = [" + commands(t, guide, "## Backups", 2)
 	nodesUser := nats.UserInfo("push", "s3cret")
 	srv := configured(t, "users = [", withUser)
 	n := join(t, dial(t, srv, nodesUser), "a", acceptAll)
@@ -128,7 +128,7 @@ func TestFromOneServerToThree(t *testing.T) {
 	assert.NotContains(t, s.log.String(), gapText)
 }
 
-// A backup is a folder, and the commands of README.md that use it.
+// A backup is a folder, and the commands of cluster.md that use it.
 type backup struct {
 	t             *testing.T
 	dir           string
@@ -142,8 +142,8 @@ func newBackup(t *testing.T) *backup {
 	return &backup{
 		t:       t,
 		dir:     t.TempDir(),
-		save:    commands(t, "README.md", "## Backups", 0),
-		restore: commands(t, "README.md", "## Backups", 1),
+		save:    commands(t, guide, "## Backups", 0),
+		restore: commands(t, guide, "## Backups", 1),
 	}
 }
 

@@ -336,7 +336,7 @@ func (n *Node) monitoredInfo(ctx context.Context, within time.Duration,
 		}
 		if n.settings.recordAnswer(stream, answer) {
 			text := "the stream " + stream + " is missing; " +
-				"see PushClusterEdited in cluster/jetstream/README.md"
+				"see PushClusterEdited in docs/cluster.md"
 			n.log.warn(text, noPartition, answer)
 			faults = append(faults, text)
 		}

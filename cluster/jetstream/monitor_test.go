@@ -439,7 +439,7 @@ func TestLateCopies(t *testing.T) {
 }
 
 // A server that has yet to create its copy does not find a stream either. With
-// a second missing stream, README.md says to restore the backup.
+// a second missing stream, cluster.md says to restore the backup.
 func TestOneAnswerMakesNoStreamMissing(t *testing.T) {
 	var m settingsMonitor
 	assert.False(t, m.recordAnswer(logStream, jetstream.ErrStreamNotFound))

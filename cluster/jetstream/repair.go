@@ -30,7 +30,7 @@ import (
 // until an owner has saved a snapshot. Without a gap the bucket is not trusted,
 // because it can lag behind a removal.
 //
-// Limit: README.md lists the gaps that an owner does not notice. A repair has
+// Limit: cluster.md lists the gaps that an owner does not notice. A repair has
 // these rare side effects:
 //
 //   - A removed phone comes back, if its owner died before it wrote the removal

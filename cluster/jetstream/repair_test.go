@@ -141,7 +141,7 @@ func TestFormerOwnerSeesNoGap(t *testing.T) {
 }
 
 // TestWayOutOfDeletedLog follows the section PushClusterUnreadable of
-// README.md.
+// cluster.md.
 func TestWayOutOfDeletedLog(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()

@@ -370,7 +370,7 @@ func (s *streams) checkPermissions(ctx context.Context) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the user of Config.Conn may not publish to %s; "+
-		"cluster/jetstream/README.md lists all permissions that a node needs",
+		"docs/cluster.md lists all permissions that a node needs",
 		ErrConfig, strings.Join(missing, ", "))
 }
 
@@ -390,7 +390,7 @@ func (s *streams) permissionError() error {
 	for _, ours := range []string{s.names.api, prefix + ".", "$KV." + prefix + "_", inbox} {
 		if strings.Contains(strings.ToLower(err.Error()), `"`+strings.ToLower(ours)) {
 			return fmt.Errorf("%w: the user of Config.Conn lacks a permission: %w; "+
-				"cluster/jetstream/README.md lists all that a node needs", ErrConfig, err)
+				"docs/cluster.md lists all that a node needs", ErrConfig, err)
 		}
 	}
 	return nil // the error is about subjects that only the host uses

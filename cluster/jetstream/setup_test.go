@@ -325,22 +325,22 @@ func works(t *testing.T, connect func() *nats.Conn, change ...func(*Config)) {
 	awaitSent(t, svc, 2)
 }
 
-// configured starts a server with the configuration in README.md. changes
+// configured starts a server with the configuration in cluster.md. changes
 // are pairs of an old and a new text.
 func configured(t *testing.T, changes ...string) *server.Server {
 	t.Helper()
-	return ownNATS(t, func(o *server.Options) { natstest.Permit(t, o, "README.md", changes...) })
+	return ownNATS(t, func(o *server.Options) { natstest.Permit(t, o, guide, changes...) })
 }
 
-// readmeUser returns the NATS user that README.md configures.
-func readmeUser(t *testing.T) *server.User {
+// guideUser returns the NATS user that cluster.md configures.
+func guideUser(t *testing.T) *server.User {
 	t.Helper()
 	var o server.Options
-	natstest.Permit(t, &o, "README.md")
+	natstest.Permit(t, &o, guide)
 	return o.Users[0]
 }
 
-// TestPermissions checks that the permissions in README.md are sufficient.
+// TestPermissions checks that the permissions in cluster.md are sufficient.
 func TestPermissions(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
@@ -380,7 +380,7 @@ func TestPermissions(t *testing.T) {
 	})
 }
 
-// TestDomain uses JetStream in a domain, with the permissions of README.md.
+// TestDomain uses JetStream in a domain, with the permissions of cluster.md.
 func TestDomain(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
@@ -422,7 +422,7 @@ func leafOfHub(t *testing.T, more string) *server.Server {
 	require.NoError(t, err)
 	remote := &url.URL{Scheme: "nats", Host: "127.0.0.1:" + strconv.Itoa(info.LeafNode.Port)}
 	leaf := ownNATS(t, func(o *server.Options) {
-		natstest.Permit(t, o, "README.md",
+		natstest.Permit(t, o, guide,
 			"$JS.API.", "$JS.hub.API.", "publish: [", "publish: ["+more)
 		o.JetStream = false
 		o.ServerName = "leaf"
@@ -488,7 +488,7 @@ func TestCredentials(t *testing.T) {
 		o.TLS, o.TLSConfig = true, &tls.Config{Certificates: []tls.Certificate{cert}}
 	})
 	natstest.FailOnRefusal(t, s)
-	rights := readmeUser(t).Permissions
+	rights := guideUser(t).Permissions
 	userClaims := jwt.NewUserClaims(userID)
 	userClaims.Pub.Allow = rights.Publish.Allow
 	userClaims.Sub.Allow = rights.Subscribe.Allow
@@ -510,11 +510,11 @@ func TestCredentials(t *testing.T) {
 }
 
 // TestJoinMissingPermission checks that Join names each right that
-// README.md lists, if the user of the connection only lacks this one.
+// cluster.md lists, if the user of the connection only lacks this one.
 func TestJoinMissingPermission(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	page, err := os.ReadFile("README.md")
+	page, err := os.ReadFile(guide)
 	require.NoError(t, err)
 	_, text, _ := strings.Cut(string(page), "publish: [")
 	text, _, _ = strings.Cut(text, "]")
@@ -553,7 +553,7 @@ func (r *refuser) Check(c server.ClientAuthentication) bool {
 func TestLoginRefusedBriefly(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	logins := refuser{user: readmeUser(t)}
+	logins := refuser{user: guideUser(t)}
 	s := ownNATS(t, func(o *server.Options) { o.CustomClientAuthentication = &logins })
 	natstest.FailOnRefusal(t, s)
 	conn := dial(t, s, nats.ReconnectWait(10*time.Millisecond),

@@ -63,9 +63,17 @@ func (n *Node) clusterVersion(ctx context.Context) (version int, rev uint64, err
 
 // readVersion reads the format version of the cluster. This node then writes
 // the same format. readVersion returns ErrVersion if this program is too old to
-// join.
+// join. A new cluster begins with the latest version.
 func (n *Node) readVersion(ctx context.Context) error {
+	// Each node writes its incarnation to the bucket before it joins.
+	isNew := n.snapsStream.CachedInfo().State.LastSeq == 0 &&
+		n.stream.CachedInfo().State.LastSeq == 0
 	return n.retry(ctx, "the format version of the cluster", func(ctx context.Context) error {
+		if isNew {
+			if _, err := n.storeVersion(ctx, partition.Version); err != nil {
+				return err
+			}
+		}
 		v, _, err := n.clusterVersion(ctx)
 		if err != nil {
 			return err
@@ -109,24 +117,28 @@ func (n *Node) compareVersions() {
 func (n *Node) raiseVersion(version int) error {
 	ctx, cancel := context.WithTimeout(n.ctx, 2*timing.AnswerLongest)
 	defer cancel()
-	v, rev, err := n.clusterVersion(ctx)
+	v, err := n.storeVersion(ctx, version)
 	if err != nil {
 		return err
 	}
-	if v < version {
-		value := []byte(strconv.Itoa(version))
-		if _, err := n.snaps.Update(ctx, versionKey, value, rev); err != nil {
-			return err
-		}
-		v = version
+	if v <= partition.Version {
+		n.format.set(v)
 		n.log.say(slog.LevelInfo,
 			"all nodes can read a later format version; this node writes it from now on",
 			"version", v)
 	}
-	if v <= partition.Version {
-		n.format.set(v)
-	}
 	return nil
+}
+
+// storeVersion stores a format version in the bucket of snapshots, unless that
+// has a later one. It returns the version of the bucket.
+func (n *Node) storeVersion(ctx context.Context, version int) (int, error) {
+	v, rev, err := n.clusterVersion(ctx)
+	if err != nil || v >= version {
+		return v, err
+	}
+	_, err = n.snaps.Update(ctx, versionKey, []byte(strconv.Itoa(version)), rev)
+	return version, err
 }
 
 // leaveOutdated makes this node leave the cluster, because it cannot read data

@@ -23,7 +23,7 @@ import (
 //
 // The Engine calls Chat once for each chat, and again after a ChatChanged
 // event. In a cluster it does not call Chat, so the server adds the information
-// to each stanza (withChatInfo). The account can be locked then, so the
+// to each message (pushElement). The account can be locked then, so the
 // information is in account.chats, which needs no lock.
 
 const nsBookmarks = "urn:xmpp:bookmarks:1"
@@ -99,25 +99,10 @@ func (a *account) chatSettings(bookmark *element.Element) []wishes.ChatSetting {
 	return list
 }
 
-// pushElement returns the XML of a stanza for package pushhost.
+// pushElement returns a stanza for Host.Message or Host.Offline.
 func (a *account) pushElement(xml []byte) pushhost.Element {
 	if a.srv.cluster == nil {
 		return pushhost.XML(xml)
 	}
-	return withChatInfo{xml, a}
-}
-
-// withChatInfo is a stanza together with the account's information about its
-// chat. It implements pushhost.Parsed.
-type withChatInfo struct {
-	pushhost.XML
-	acct *account
-}
-
-func (e withChatInfo) Stanza(account string) push.Stanza {
-	st := pushhost.Read(account, e.XML)
-	if st.Kind == push.KindMessage || st.Content == push.ContentSubscription {
-		st.Info = new(e.acct.chatInfo(st.Chat(account)))
-	}
-	return st
+	return pushhost.WithInfo(pushhost.XML(xml), a.chatInfo)
 }

@@ -180,7 +180,8 @@ func (p *nodeProcess) kill() {
 	}
 }
 
-// readAddresses reads the addresses at which the server listens.
+// readAddresses reads the addresses at which the server listens, and waits
+// until its node is ready.
 func (p *nodeProcess) readAddresses(out io.Reader) error {
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {
@@ -193,8 +194,9 @@ func (p *nodeProcess) readAddresses(out io.Reader) error {
 			p.inspector = words[1]
 		case "clients":
 			p.clients = words[1]
-		case "components": // the last address
+		case "components":
 			p.components = words[1]
+		case "cluster":
 			return nil
 		}
 	}

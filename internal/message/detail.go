@@ -24,6 +24,11 @@ const (
 	DetailPublic    = "nothing is set, and the room is public"
 	DetailIdentity  = "kind of client not known: settings for some kinds left out"
 
+	// A cluster gives these texts to Facts.Veto. They are no vetoes of the host,
+	// and have other reasons.
+	DetailAwaitsNode = "a client on another node may be in the room"
+	DetailOwnNode    = "the device is in the room on another node"
+
 	// These are the causes of a delay.
 	DetailGrace        = DetailWaits + " for the user is active in another session"
 	DetailInterval     = DetailWaits + " for the chat has alerted a moment ago"

@@ -305,7 +305,7 @@ func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
 	if cfg.Cluster != "" && hasRunAlone(cfg.Dir) {
 		return nil, fmt.Errorf("embedded: Config.Dir %q was used by a single server, "+
 			"and a cluster would lose registrations; restore a backup into empty folders, "+
-			`as "More or fewer servers" in cluster/jetstream/README.md describes`, cfg.Dir)
+			`as "More or fewer servers" in docs/cluster.md describes`, cfg.Dir)
 	}
 	s, err := server.NewServer(o)
 	if err != nil {

@@ -117,7 +117,7 @@ func both(t *testing.T, body func(w *world)) {
 		}
 		t.Parallel()
 		// As admin, a test can listen to all messages.
-		srv := natstest.Restricted(t, "../../README.md", func(o *server.Options) {
+		srv := natstest.Restricted(t, "../../../../docs/cluster.md", func(o *server.Options) {
 			o.Users = append(o.Users, &server.User{Username: "admin", Password: "admin"})
 		})
 		w := &world{T: t, url: srv.ClientURL()}

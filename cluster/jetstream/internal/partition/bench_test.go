@@ -107,3 +107,112 @@ func BenchmarkFold(b *testing.B) {
 		s.Batch(seq, s.Now(), m, &out)
 	}
 }
+
+// An ownerBench measures how many events an owner decides in a second, with the
+// time to decode them. Each of 1,000 accounts has a phone on node b, and a
+// laptop on node a.
+type ownerBench struct {
+	*State
+	b      *testing.B
+	events int
+}
+
+const benchAccounts = 1000
+
+func newOwnerBench(b *testing.B, isAsleep bool) *ownerBench {
+	o := &ownerBench{State: New(&push.Policy{}, nil), b: b}
+	phone := func(a string) push.SessionID { return push.SessionID{Account: a, ID: "phone"} }
+	o.forAll(nodeB, func(a string) push.Event { return push.SessionOpen{Session: phone(a)} })
+	o.forAll(nodeB, func(a string) push.Event {
+		return push.PushEnable{Session: phone(a), Key: push.Key{Service: "push.example.net", Node: a}}
+	})
+	o.forAll(nodeA, func(a string) push.Event {
+		return push.SessionOpen{Session: push.SessionID{Account: a, ID: "laptop"}}
+	})
+	if isAsleep {
+		o.forAll(nodeB, func(a string) push.Event { return push.HibernationStart{Session: phone(a)} })
+	}
+	return o
+}
+
+// forAll decides an event of each account, and ends the resulting publishes.
+func (o *ownerBench) forAll(by Origin, event func(account string) push.Event) {
+	o.b.StopTimer()
+	var raw []byte
+	for i := range benchAccounts {
+		raw = AppendEvent(raw, event(userOf(i)))
+	}
+	data := AppendBatch(nil, Version, by, o.Seq+1, nil, benchAccounts, raw)
+	o.b.StartTimer()
+	batch, err := ReadBatch(data)
+	require.NoError(o.b, err)
+	var out Out
+	now := simStart.Add(time.Duration(o.Seq) * 500 * time.Millisecond)
+	o.Batch(o.Seq+1, now, batch, &out)
+	for _, ref := range out.Ready {
+		o.Begin(ref, now, new(Out))
+		o.End(ref, push.Reply{}, now, new(Out))
+	}
+	o.events += benchAccounts
+}
+
+// run calls round with a new ID in each iteration.
+func (o *ownerBench) run(round func(id string)) {
+	o.events = 0
+	o.b.ReportAllocs()
+	for i := 0; o.b.Loop(); i++ {
+		round(fmt.Sprintf("b2f0c7d4-7f5e-4d6e-9a45-%012d", i))
+	}
+	o.b.ReportMetric(float64(o.events)/o.b.Elapsed().Seconds(), "events/s")
+}
+
+// BenchmarkOwnerOfRoom has a private group, whose lines both nodes report.
+func BenchmarkOwnerOfRoom(b *testing.B) {
+	nodes := map[string]Origin{"laptop": nodeA, "phone": nodeB}
+	for _, clients := range [][]string{{"laptop", "phone"}, {"phone", "laptop"}} {
+		b.Run(clients[0]+" first", func(b *testing.B) {
+			o := newOwnerBench(b, false)
+			o.run(func(id string) {
+				for _, client := range clients {
+					o.forAll(nodes[client], func(a string) push.Event {
+						ev := fromRoom(id, client)
+						ev.Account = a
+						ev.Stanza.To = a + "/" + client
+						ev.Stanza.Info = &push.ChatInfo{Nick: "juliet", Public: push.FactNo}
+						return ev
+					})
+				}
+			})
+		})
+	}
+}
+
+// BenchmarkOwnerOfChats has direct messages, which node a reports.
+func BenchmarkOwnerOfChats(b *testing.B) {
+	for _, name := range []string{"connected", "asleep", "asleep and copy first"} {
+		b.Run(name, func(b *testing.B) {
+			o := newOwnerBench(b, name != "connected")
+			o.run(func(id string) {
+				stanza := func(a string) push.Stanza {
+					st := fromRomeo(id).Stanza
+					st.To = a
+					st.Archived = true
+					return st
+				}
+				copies := func(a string) push.Event {
+					id := push.SessionID{Account: a, ID: "phone"}
+					return push.StanzaQueued{Session: id, Stanza: stanza(a)}
+				}
+				if name == "asleep and copy first" {
+					o.forAll(nodeB, copies)
+				}
+				o.forAll(nodeA, func(a string) push.Event {
+					return push.ArchiveAdded{Account: a, Stanza: stanza(a)}
+				})
+				if name == "asleep" {
+					o.forAll(nodeB, copies)
+				}
+			})
+		})
+	}
+}

@@ -19,11 +19,17 @@ import (
 // A change of the format needs a new version only if older programs must not
 // ignore the change. Version is a variable so that tests can simulate a later
 // program.
-var Version = 1
+var Version = combining
 
 // First is the format version that every program can read. Nodes use it for
 // messages to nodes whose version they do not know yet.
 const First = 1
+
+// combining is the format version from which an owner combines the reports of
+// several nodes; see waits.go. Its encoding is that of First. But an older
+// program would decide the same log differently, and would lose the waits in a
+// snapshot.
+const combining = 2
 
 // MaxEvents limits the number of events in a Batch.
 const MaxEvents = 1024
@@ -64,6 +70,8 @@ type Batch struct {
 	// Wanted contains the indexes of the events whose Decisions the node is
 	// waiting for.
 	Wanted []int
+
+	combines bool // its format version is combining or later
 }
 
 // Record describes an action of the owner of a partition. The next owner
@@ -232,22 +240,25 @@ func appendOrigin(b []byte, o Origin) []byte {
 func (r *reader) origin() Origin { return Origin{r.string(), r.uint()} }
 
 // start reads the format version and the kind of a message.
-func (r *reader) start(kind byte) {
-	r.version()
+func (r *reader) start(kind byte) (version int) {
+	version = r.version()
 	if r.byte() != kind {
 		r.fail(errMalformed)
 	}
+	return version
 }
 
 // version reads a format version, and checks it.
-func (r *reader) version() {
-	switch v := int(r.byte()); {
+func (r *reader) version() int {
+	v := int(r.byte())
+	switch {
 	case v < First:
 		r.fail(errMalformed)
 	case v > Version:
 		const format = "%w: version %d, and this program reads up to %d"
 		r.fail(fmt.Errorf(format, ErrUnknown, v, Version))
 	}
+	return v
 }
 
 // done returns the first error. It must be called at the end of a message. If
@@ -371,8 +382,8 @@ func AppendBatch(b []byte, version int, o Origin, number uint64, wanted []int,
 // it.
 func ReadBatch(data []byte) (*Batch, error) {
 	r := &reader{b: data}
-	r.start(kindBatch)
-	m := &Batch{Origin: r.origin(), Number: r.uint()}
+	version := r.start(kindBatch)
+	m := &Batch{Origin: r.origin(), Number: r.uint(), combines: version >= combining}
 	for range r.count() {
 		m.Wanted = append(m.Wanted, int(min(r.uint(), MaxEvents)))
 	}

@@ -130,6 +130,26 @@ func TestPresenceOutlastsNode(t *testing.T) {
 	}
 }
 
+// The phone has logged in on node b without "do not disturb". Node a still has
+// its former session.
+func TestOldDoNotDisturb(t *testing.T) {
+	for steps, alerts := range map[string]int{
+		"down a, login b1, close b1, back a":                 1,
+		"down a, login b1, back a, close b1":                 1,
+		"login b1, down a, close b1, back a":                 1,
+		"down a, login b1, close b1, back a, down a, back a": 1,
+		"sleep a1, down a, login b1, close b1, back a":       1,
+		"down a, login b1, close b1, hours a, back a":        1,
+
+		"down a, back a": 0,
+		"sleep a1, down a, login b1, close b1, back a, resume a1, busy a1": 0,
+	} {
+		s := newOutageStory(t)
+		s.play("login a1, busy a1, " + steps + ", sleep a1, text a1")
+		assert.Equal(t, alerts, s.alerts(time.Minute), steps)
+	}
+}
+
 // Earlier versions store no number for a lost session.
 func TestLostSessionOfEarlierVersion(t *testing.T) {
 	for steps, bound := range map[string]string{"back a": "a1", "login b1, back a": "b1"} {
@@ -174,6 +194,8 @@ func (s *outageStory) play(steps string) {
 		switch {
 		case verb == "down":
 			s.Down(n.origin, s.now, s.now, new(Out))
+		case verb == "hours":
+			s.skip(2 * time.Hour)
 		case verb == "back":
 			n.origin.Incarnation++
 			for _, ev := range n.local.Restored() {

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 	"time"
@@ -259,8 +260,10 @@ type story struct {
 	*State
 	t        *testing.T
 	now      time.Time
-	notified []string // IDs of the stanzas that have notified the phone
-	due      []Ref    // from Out.Ready
+	notified []string      // IDs of the stanzas that have notified the phone
+	due      []Ref         // from Out.Ready
+	reasons  []push.Reason // of all verdicts
+	version  byte          // of the batches; zero means the latest
 }
 
 var julietsPhone = push.SessionID{Account: "juliet@example.com", ID: "phone"}
@@ -277,6 +280,7 @@ func newStory(t *testing.T) *story {
 func (s *story) happens(by Origin, events ...push.Event) {
 	data, err := (&Batch{Origin: by, Number: s.Seq + 1, Events: events}).AppendBinary(nil)
 	require.NoError(s.t, err)
+	data[0] = cmp.Or(s.version, combining)
 	batch, err := ReadBatch(data)
 	require.NoError(s.t, err)
 	var out Out
@@ -289,6 +293,7 @@ func (s *story) collect(out *Out) {
 	for _, d := range out.Decided {
 		for _, v := range d.Decision.Verdicts {
 			s.notified = append(s.notified, v.Stanzas...)
+			s.reasons = append(s.reasons, v.Reason)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/relay"
 )
 
 // This file simulates the parts of a node that are not specific to a partition.
@@ -27,6 +28,7 @@ type simNode struct {
 	keptLife uint64
 	former   formerIncarnation // the previous incarnation
 
+	exchange *relay.Exchange
 	members  *Members
 	local    *Local
 	queues   []*Queue
@@ -149,6 +151,14 @@ func (n *simNode) in(d time.Duration, f func()) {
 	n.s.after(d, func() { n.do(run, f) })
 }
 
+// version returns the format version that the nodes write.
+func (s *simulation) version() int {
+	if s.cfg.sabotage == "first version" {
+		return First
+	}
+	return Version
+}
+
 func (s *simulation) addNode(name string) *simNode {
 	n := &simNode{
 		s: s, name: name, offset: time.Duration(s.r.IntN(20000)-10000) * time.Millisecond,
@@ -182,6 +192,8 @@ func (n *simNode) start() {
 			}
 		}
 	}
+	n.exchange = relay.New()
+	n.exchange.AddCarrier(simCarrier{s})
 	n.local = NewLocal()
 	for a, has := range s.known { // the first time that the registrations are read
 		n.local.Register(a, has, s.knownRev[a])
@@ -192,7 +204,7 @@ func (n *simNode) start() {
 		// nobody releases a partition.
 		Policy: s.policy, SnapshotEvery: s.cfg.snapshotEvery, SnapshotAge: 20 * time.Second,
 		ReleaseTimeout: time.Hour, Renew: 2 * simLease, Drain: 30 * time.Second,
-		Writes: writesFirst, Alive: n.members.Alive, Runs: n.members.Runs,
+		Writes: s.version, Alive: n.members.Alive, Runs: n.members.Runs,
 		Silent: func(now time.Time, o Origin) time.Duration {
 			if s.cfg.sabotage == "C4" { // compare only its name
 				o.Incarnation = 1 << 63
@@ -318,6 +330,9 @@ func (n *simNode) renew(tries int) {
 				push.SessionRestored{Session: push.SessionID{ID: "some"}}, nil, n.s.now,
 			}, first[p])
 		}
+		for _, ev := range n.local.RestoredPresences() {
+			n.enqueue(ev, nil)
+		}
 	}
 	n.hold = false
 	for p := range n.queues {
@@ -375,7 +390,7 @@ func (n *simNode) kick(p int) {
 	if n.hold || n.unsafe {
 		return
 	}
-	if data := n.queues[p].Next(First); data != nil {
+	if data := n.queues[p].Next(n.s.version()); data != nil {
 		n.send(p, data, n.s.now.Add(5*time.Second))
 	}
 }

@@ -36,6 +36,7 @@ type simConfig struct {
 	joins         bool
 	restarts      bool // the only faults are ends of nodes, which are started again soon
 	part          bool // the link between the first two nodes is cut for a minute
+	strays        bool // the push service replies to any node
 	snapshotEvery int
 	// sabotage breaks a part of the code on purpose. See TestSimulationFinds.
 	sabotage string
@@ -86,13 +87,16 @@ type simulation struct {
 	// Accepted messages for phones whose node had ended, so that they did not
 	// receive them.
 	missed map[Ref]map[string]bool
-	busy   bool // faults and events continue
+	// published contains what the push service has received, with strays.
+	published []push.Notification
+	busy      bool // faults and events continue
 
 	Stats simStats
 }
 
 type simStats struct {
 	Events, Accepted, Refused, Published, Twice, Resent, Takeovers, Crashes, Pauses, Cuts, Moves, Tunnels, Unacked, Misses, Behind, Parted, Restarts int
+	Strays                                                                                                                                           int
 	MaxTakeover                                                                                                                                      time.Duration
 }
 
@@ -189,7 +193,7 @@ type phone struct {
 	former    *simNode
 	movedAway time.Time
 	// outdated is set if the log may have a session of the phone on a node that
-	// it has left. README.md describes this limit.
+	// it has left. cluster.md describes this limit.
 	outdated bool
 }
 

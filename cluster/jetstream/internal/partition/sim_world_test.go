@@ -284,6 +284,15 @@ func (w *simWorld) Publish(ref Ref, n push.Notification) {
 	run := w.n.run
 	epoch := w.o.epoch
 	s.checkBegun(w.p, ref, epoch)
+	if s.cfg.strays {
+		s.published = append(s.published, n)
+		w.n.replyAnywhere(func(r push.Reply) {
+			if w.o.epoch == epoch {
+				w.o.Replied(w.n.clock(), ref, r, func(push.Result) {})
+			}
+		})
+		return
+	}
 	// Push services are in another network, so a cut does not affect them.
 	s.after(s.delay(), func() {
 		told := s.service[ref]

@@ -28,11 +28,13 @@ type storedAccount struct {
 	Name          string
 	Registrations []push.Registration
 	// State is the encoding of the push.Account. It is empty if the account
-	// only has registrations.
+	// is idle.
 	State  []byte
 	Homes  []location // account.locations
 	Recent []recentMessage
 	Lost   []lostSession
+	Infos  infos
+	Waits  []wait
 }
 
 // snapshotHeader contains the fields of the State that do not belong to an
@@ -52,9 +54,10 @@ type batchOfNode struct {
 	Number uint64
 }
 
-// pack returns the encoding of an account that only has registrations.
+// pack returns the encoding of an idle account.
 func (a *account) pack() []byte {
-	return appendValue(nil, storedAccount{Name: a.name, Registrations: a.Registrations()})
+	stored := storedAccount{Name: a.name, Registrations: a.Registrations(), Infos: a.infos}
+	return appendValue(nil, stored)
 }
 
 // An accountEncoder encodes one account after another with the same buffer.
@@ -76,6 +79,8 @@ func (e *accountEncoder) append(b []byte, a *account) []byte {
 		Homes:         a.locations,
 		Recent:        a.storedRecent(),
 		Lost:          a.lost,
+		Infos:         a.infos,
+		Waits:         a.storedWaits(),
 	})
 	var buf [binary.MaxVarintLen64]byte
 	length := binary.AppendUvarint(buf[:0], uint64(len(b)-start))
@@ -103,7 +108,7 @@ func (s *State) decodeAccount(packed []byte) (*account, error) {
 		return nil, err
 	}
 	a := &account{name: st.Name, locations: st.Homes, recent: st.Recent, lost: st.Lost,
-		policy: s.policy, registered: len(st.Registrations) > 0}
+		infos: st.Infos, waits: st.Waits, policy: s.policy, registered: len(st.Registrations) > 0}
 	if len(st.State) == 0 {
 		a.Account = push.NewAccount(st.Name, s.policy, st.Registrations)
 		return a, nil

@@ -32,15 +32,28 @@ func (l *Local) Redact(ev push.Event, policy *push.Policy) push.Event {
 func (a *account) storedRecent() []recentMessage {
 	list := slices.Clone(a.recent)
 	for i := range list {
-		ev := &list[i].Event
-		if a.policy != nil && a.policy.IncludeBody {
-			redactHidden(&ev.Stanza, a.name, a.nicks)
-			ev.Stanza.XML = ""
-		} else {
-			*ev = redact.Event(*ev, a.nicks).(push.ArchiveAdded)
-		}
+		a.redactStored(&list[i].Event)
 	}
 	return list
+}
+
+// storedWaits is like storedRecent for a.waits.
+func (a *account) storedWaits() []wait {
+	list := slices.Clone(a.waits)
+	for i := range list {
+		a.redactStored(&list[i].Message.Event)
+	}
+	return list
+}
+
+// redactStored removes from ev what a snapshot must not contain.
+func (a *account) redactStored(ev *push.ArchiveAdded) {
+	if a.policy != nil && a.policy.IncludeBody {
+		redactHidden(&ev.Stanza, a.name, a.nicks)
+		ev.Stanza.XML = ""
+	} else {
+		*ev = redact.Event(*ev, a.nicks).(push.ArchiveAdded)
+	}
 }
 
 // redactHidden reduces Details.Hidden to the part that the rules read.

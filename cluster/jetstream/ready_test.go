@@ -1,0 +1,77 @@
+package jetstream
+
+import (
+	"io"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// This file tests Node.Ready.
+
+func TestReady(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	var none *Node
+	require.ErrorIs(t, none.Ready(), push.ErrClosed)
+	n := join(t, restrictedConn(t), "a", acceptAll)
+	require.Eventually(t, func() bool { return n.Ready() == nil }, time.Minute, time.Millisecond)
+	assert.Equal(t, n.cfg.Partitions, owned(n))
+	require.NoError(t, closeWithin(t, n, time.Minute))
+	assert.ErrorIs(t, n.Ready(), push.ErrClosed)
+}
+
+// TestRestartsWhenReady restarts three nodes with their NATS servers under
+// load. It stops each as soon as the one before is ready.
+func TestRestartsWhenReady(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
+	f.start()
+	for _, p := range f.procs {
+		p.awaitReady()
+	}
+	l := f.load(60, 3, 5*time.Millisecond)
+	for i, p := range f.procs {
+		p.leave()
+		if i == 0 {
+			require.EventuallyWithT(t, func(c *assert.CollectT) {
+				assert.Contains(c, f.procs[1].whyNotReady(), p.cfg.Name)
+			}, time.Minute, 50*time.Millisecond, "the missing copy is not named")
+		}
+		p.start()
+		p.awaitReady()
+		st, err := p.status()
+		require.NoError(t, err)
+		assert.Len(t, st.Nodes, 3)
+		assert.Equal(t, 3, st.Copies)
+	}
+	l.end(t)
+}
+
+// whyNotReady returns the text of the error of Node.Ready, or "".
+func (p *proc) whyNotReady() string {
+	resp, err := http.Get("http://" + p.url() + "/ready")
+	if err != nil {
+		return err.Error()
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return err.Error()
+	}
+	return string(text)
+}
+
+// awaitReady waits until Node.Ready returns nil.
+func (p *proc) awaitReady() {
+	p.f.t.Helper()
+	require.EventuallyWithT(p.f.t, func(c *assert.CollectT) {
+		assert.Empty(c, p.whyNotReady())
+	}, 2*time.Minute, 20*time.Millisecond)
+}
