@@ -64,10 +64,10 @@ func (m *instruments) Int64ObservableCounter(name string,
 	return m.Meter.Int64ObservableCounter(name, o...)
 }
 
-// TestPage checks that ../README.md has a row for each instrument, with the
+// TestPage checks that docs/metrics.md has a row for each instrument, with the
 // right kind, unit and attributes.
 func TestPage(t *testing.T) {
-	rows, attributes, err := page.Read("../README.md")
+	rows, attributes, err := page.Read("../../docs/metrics.md")
 	require.NoError(t, err)
 	row := func(name string) (page.Row, bool) {
 		i := slices.IndexFunc(rows, func(r page.Row) bool { return r.OpenTelemetry == name })

@@ -17,10 +17,10 @@ import (
 	"github.com/xmpp-push/push/metrics/internal/page"
 )
 
-// TestPage checks that ../README.md has a row for each metric, with the
+// TestPage checks that docs/metrics.md has a row for each metric, with the
 // right labels, kind and unit, and no row for metrics that do not exist.
 func TestPage(t *testing.T) {
-	rows, _, err := page.Read("../README.md")
+	rows, _, err := page.Read("../../docs/metrics.md")
 	require.NoError(t, err)
 	m := New(Config{})
 	histograms := make(map[string]bool)

@@ -1,4 +1,4 @@
-// Package page reads metrics/README.md. Tests compare the page with the metrics
+// Package page reads docs/metrics.md. Tests compare the page with the metrics
 // of the exporters.
 package page
 
@@ -43,10 +43,10 @@ func Read(path string) (rows []Row, attributes Attributes, err error) {
 		}
 		switch {
 		case !isName(cells[0]):
-		case len(cells) == 6:
+		case len(cells) == 5:
 			rows = append(rows, rowOf(cells))
-		case len(cells) == 2 && isName(cells[1]):
-			attributes[name(cells[0])] = name(cells[1])
+		case len(cells) == 3 && isName(cells[2]):
+			attributes[name(cells[0])] = name(cells[2])
 		}
 	}
 	return rows, attributes, nil
