@@ -122,7 +122,11 @@ func TestOwnAppGetsTokenWhileAsleep(t *testing.T) {
 	bothWithApp(t, func(w *appWorld) {
 		w.fallAsleep()
 		w.register(juliet, "phone", "new-token")
-		w.until("the session is extended again", func() bool { return w.extensions.Load() == 2 })
+		w.settle()
+		session := w.inspect(juliet).Sessions[0]
+		assert.Equal(w, "new-token", session.Bound.Node)
+		assert.True(w, session.IsBound && session.Extended)
+		assert.EqualValues(w, 1, w.extensions.Load(), "the extension has never ended")
 	})
 }
 

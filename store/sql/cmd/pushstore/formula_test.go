@@ -79,6 +79,19 @@ func TestProsodyExportsNoFormula(t *testing.T) {
 	m.checkChosenValues()
 }
 
+// writeMnesiaTable writes the file push_session.DAT with the given Erlang terms.
+func (m *move) writeMnesiaTable(terms string) {
+	write(m.t, filepath.Join(m.dir, "terms"), terms)
+	write(m.t, filepath.Join(m.dir, "fill.escript"), `#!/usr/bin/env escript
+main(_) ->
+    {ok, Rows} = file:consult("terms"),
+    {ok, T} = dets:open_file(t, [{file, "push_session.DAT"}, {type, bag}, {keypos, 2}]),
+    ok = dets:insert(T, Rows),
+    ok = dets:close(T).
+`)
+	m.shell("escript fill.escript")
+}
+
 func TestMnesiaExportsNoFormula(t *testing.T) {
 	m := newMove(t, "ejabberd", "/usr/bin/escript")
 	const format = `{push_session, {<<%q>>, <<"example.com">>}, {1767, 225600, 0},
@@ -86,11 +99,11 @@ func TestMnesiaExportsNoFormula(t *testing.T) {
 	{xmlel, <<"x">>, [{<<"xmlns">>, <<"jabber:x:data">>}], [{xmlel, <<"field">>,
 		[{<<"var">>, <<"secret">>}], [{xmlel, <<"value">>, [], [{xmlcdata, <<%q>>}]}]}]}}.
 `
-	dump := "{tables, []}.\n"
+	var terms string
 	for i, node := range chosenNodes {
-		dump += fmt.Sprintf(format, chosenUser(i), decimalBytes(node), chosenSecret)
+		terms += fmt.Sprintf(format, chosenUser(i), decimalBytes(node), chosenSecret)
 	}
-	write(t, filepath.Join(m.dir, "push_session.DAT"), dump)
+	m.writeMnesiaTable(terms)
 	m.page("escript")
 	m.checkChosenValues()
 }
