@@ -85,7 +85,8 @@ func (a *Account) Next() time.Time {
 // Due drops notifications that are too old, and appends to keys the
 // registrations to notify. The caller calls Begin for each of them as soon as
 // [Service.Admit] allows it. Until then, Due does not return the registration
-// again, unless the device must be notified of an incoming phone call.
+// again, unless a phone call or a stanza of another sender has arrived, with
+// which it may go earlier.
 //
 // An account may use only a part of a push service's slots (see
 // Policy.ServiceInFlight). Due returns further registrations of that service

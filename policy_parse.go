@@ -109,7 +109,8 @@ func (p *Policy) SetEnv(prefix string, environ []string) error {
 
 // Settings iterates over the names and values of all settings, in the order of
 // the fields and in a form that [Policy.Set] accepts. Defaults are filled in,
-// except those of RetryMax and WakeBefore, which are more than a fixed time.
+// except those of RetryMax, WakeBefore and ServiceInFlight, which are more than
+// a fixed value.
 func (p Policy) Settings() iter.Seq2[string, string] {
 	return func(yield func(name, value string) bool) {
 		d := p.withDefaults()
@@ -121,7 +122,8 @@ func (p Policy) Settings() iter.Seq2[string, string] {
 			case name == "Services":
 				value = formatServices(d.Services)
 			case name == "RetryMax" && d.defaults.retryMax != 0,
-				name == "WakeBefore" && d.defaults.wakeBefore != 0:
+				name == "WakeBefore" && d.defaults.wakeBefore != 0,
+				name == "ServiceInFlight" && d.adaptsInFlight():
 				value = "default"
 			}
 			if !yield(name, value) {

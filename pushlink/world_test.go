@@ -456,6 +456,7 @@ func (r *remote) serve(in *incoming) error {
 		case e.Space != nsServer:
 			err = r.handle(in, e)
 		default:
+			in.waive() // a remote reads faster than a Link lets a stranger write
 			r.mu.Lock()
 			r.received = append(r.received, string(e.data))
 			answer := r.answer

@@ -180,6 +180,8 @@ func (s *PushService) read() {
 			err = s.storeMessage(st)
 		case st.Get("type") == "get" && st.Child(nsDiscoInfo, "query") != nil:
 			err = s.describe(st)
+		case st.Get("type") == "get" && st.Child("urn:xmpp:ping", "ping") != nil:
+			err = s.Send(element.Result(st))
 		case st.Get("type") == "set" && st.Child(nsPubsub, "pubsub") != nil:
 			p := readPublish(st)
 			answers = s.answer(st, p).Append(answers)

@@ -12,6 +12,13 @@
 //
 // A publish can also be slow before it is sent, because it waits for the host's
 // code. It then lends its slot, and gets the next free one when it is ready.
+//
+// One line of a large room causes a crowd of notifications. They wait behind
+// all others (lanes.go). While the service keeps up, a window adds slots for
+// first tries (window.go). The Gate knows nothing of those. So calls and the
+// tests of a silent service have room, however many publishes were in flight
+// when it fell silent. Publishes of Push 2.0 have no replies that could guide a
+// window, so they have a limit of their own (silent.go).
 package sendqueue
 
 import (
@@ -19,31 +26,6 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/deadline"
-)
-
-// A Lane contains one kind of notification. Lower lanes go first.
-type Lane uint8
-
-const (
-	// Call is for a phone call or its end. It has slots of its own, and is also
-	// sent to a broken service.
-	Call Lane = iota
-	// Known is for a device for which the service has accepted a publish.
-	Known
-	// Further is for a device for which the service has answered a moment ago.
-	// Some services then hold their reply back: fpush for up to 20 seconds, and
-	// mod_push_appserver for 5. Together with the lane Ignored, it leaves a
-	// quarter of the slots to the others.
-	Further
-	// New is for a device without an accepted publish.
-	New
-	// Retry is for a notification that the service has answered with an error.
-	// It gets a slot only while a quarter of them are free.
-	Retry
-	// Ignored is for a device that the service seems to ignore. It gets a slot
-	// only while half of them are free.
-	Ignored
-	numLanes
 )
 
 // patience is the time in which a service that works usually answers.
@@ -65,49 +47,46 @@ type Device struct{ Account, Node string }
 // A Publish is a notification that waits in a Queue, or has left it.
 type Publish struct {
 	Device
-	Lane Lane
+	Ticket
 
-	prev, next *Publish  // its neighbours in its lane
+	prev, next *Publish  // its neighbours in its list
+	number     uint64    // is higher for a later notification
 	began      time.Time // when it got its slot
-	lent       bool      // it has lent its slot, and has not got another one
-	isExtra    bool      // takeExtra has returned it
+	slot       slot
+	inCrowd    bool
+	lent       bool // it has lent its slot, and has not got another one
+	isExtra    bool // takeExtra has returned it
 }
 
-// A list links the publishes of a lane. Unlike that of container/list, it needs
-// no further memory for them.
-type list struct{ first, last *Publish }
+func (p *Publish) place() place { return place{p.Lane, p.inCrowd} }
 
-// join makes a and b neighbours. Nil stands for an end of the list.
-func (l *list) join(a, b *Publish) {
-	if a == nil {
-		l.first = b
-	} else {
-		a.next = b
-	}
-	if b == nil {
-		l.last = a
-	} else {
-		b.prev = a
-	}
-}
+// A slot says whose slot a publish has.
+type slot uint8
+
+const (
+	noSlot slot = iota
+	gateSlot
+	windowSlot
+)
 
 // A Queue contains the notifications that wait for a push service, and the
-// publishes that have a slot. Gate and Slots must be set before the first use.
+// publishes that have a slot. It must be created with NewQueue.
 type Queue struct {
-	Gate Gate
-	// Slots is the Gate's limit while the service works.
-	Slots int
 	// MaxLent limits the publishes that have lent their slot and are not ready.
 	// Beyond it, only calls begin.
 	MaxLent int
 
-	lanes   [numLanes]list      // each oldest first
-	waiting map[Device]*Publish // the elements of lanes
-	removed int                 // from this map
-	sent    []*Publish          // the publishes with a slot, oldest first
-	used    [numLanes]int       // the number of these publishes, by lane
-	lent    int                 // the number of publishes that have lent their slot
-	ready   []*Publish          // those that need a slot again, oldest first
+	gate   Gate
+	slots  int  // the Gate's limit while the service works
+	adapts bool // the window is used
+	window window
+
+	waiting lanes
+	sent    list          // the publishes with a slot of the Gate, oldest first
+	used    [numLanes]int // the number of these publishes, by lane
+	beyond  list          // the publishes with a slot of the window, oldest first
+	lent    int           // the number of publishes that have lent their slot
+	ready   []*Publish    // those that need a slot again, oldest first
 
 	// answered is set if the service has ever answered.
 	answered bool
@@ -117,98 +96,132 @@ type Queue struct {
 	slowUntil time.Time
 	// extraAt is when takeExtra has last returned a publish.
 	extraAt time.Time
+	// backlogEnd is when a weak service would be done with the silent publishes
+	// that have arrived.
+	backlogEnd time.Time
 }
+
+// NewQueue returns a Queue for a Gate that has not been used. If adapts is set,
+// the Queue exceeds the Gate's limit while the service keeps up.
+func NewQueue(g Gate, adapts bool) *Queue {
+	return &Queue{gate: g, slots: g.Limit(), adapts: adapts, window: window{base: g.Limit()}}
+}
+
+// Slots returns the Gate's limit while the service works.
+func (q *Queue) Slots() int { return q.slots }
 
 // Add adds the notification of a device at the end of a lane, or at its front
 // if it has already had its turn. If the device still waits, it can only move
-// to a lower lane.
-func (q *Queue) Add(d Device, lane Lane, hadTurn bool) {
-	if p := q.waiting[d]; p != nil && p.Lane <= lane {
-		return
-	}
-	q.Remove(d)
-	if q.waiting == nil {
-		q.waiting = make(map[Device]*Publish)
-	}
-	p := &Publish{Device: d, Lane: lane}
-	q.waiting[d] = p
-	l := &q.lanes[lane]
-	if hadTurn {
-		l.join(p, l.first)
-		l.first = p
-	} else {
-		l.join(l.last, p)
-		l.last = p
-	}
-}
+// to an earlier place.
+func (q *Queue) Add(d Device, t Ticket, hadTurn bool) { q.waiting.add(d, t, hadTurn) }
 
 // Remove removes the notification of a device, if one waits.
 func (q *Queue) Remove(d Device) {
-	p := q.waiting[d]
-	if p == nil {
-		return
-	}
-	q.lanes[p.Lane].join(p.prev, p.next)
-	p.prev, p.next = nil, nil
-	delete(q.waiting, d)
-	q.removed++
-	if len(q.waiting) == 0 && q.removed > 1000 { // a burst must not keep its memory
-		q.waiting = nil
-		q.removed = 0
+	if p := q.waiting.byDevice[d]; p != nil {
+		q.waiting.remove(p)
 	}
 }
 
 // Waiting returns the number of notifications that wait.
-func (q *Queue) Waiting() int { return len(q.waiting) }
+func (q *Queue) Waiting() int { return len(q.waiting.byDevice) }
 
 // Next returns the notification to send now. It has a slot, so the caller must
 // pass it to End. If Next returns nil, call it again after Add and End, and at
 // the time retryAt unless that is zero.
 func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
-	for lane := range numLanes {
-		p = q.first(lane)
-		if p == nil || lane == Further && !q.hasRoomForFurther() {
+	if q.Waiting() == 0 && len(q.ready) == 0 {
+		q.window.noteWaiting(0)
+		return nil, time.Time{}
+	}
+	q.window.expire(now)
+	needWindow := 0
+	for _, at := range &places {
+		p = q.first(at)
+		if p == nil {
 			continue
 		}
-		var ok bool
-		if lane == Call {
-			ok = q.Gate.AdmitCall()
-		} else {
-			ok, retryAt = q.Gate.AdmitFairly(now, q.uncounted(lane))
+		s, gateAt := q.findSlot(p, now)
+		if s != noSlot {
+			return q.take(p, s, now), time.Time{}
 		}
-		if ok {
-			return q.take(p, now), time.Time{}
+		retryAt = deadline.Earlier(retryAt, gateAt)
+		if q.mayUseWindow(p) {
+			needWindow += q.waiting.at(at).len
 		}
 	}
+	q.window.noteWaiting(needWindow)
 	p, extraAt := q.takeExtra(now)
 	return p, deadline.Earlier(retryAt, extraAt)
 }
 
-// first returns the publish that gets the next slot of a lane, or nil.
-func (q *Queue) first(lane Lane) *Publish {
+// findSlot returns the slot that p gets now. If the Gate has no slot because it
+// pauses, findSlot also returns the end of the pause.
+func (q *Queue) findSlot(p *Publish, now time.Time) (_ slot, retryAt time.Time) {
+	w := &q.window
+	var ok bool
+	switch {
+	case p.Lane == Call:
+		ok = q.gate.AdmitCall()
+	case q.beyond.len > w.extra && q.sent.len+q.beyond.len >= q.slots+w.extra && q.mayUseWindow(p):
+		// The window has shrunk. If the Gate's slots did not wait for that, a
+		// service that refuses at once would refuse the whole crowd.
+	case p.Lane != Further || q.hasRoomForFurther():
+		ok, retryAt = q.gate.AdmitFairly(now, q.uncounted(p.Lane))
+	}
+	switch {
+	case ok:
+		return gateSlot, time.Time{}
+	case q.beyond.len < w.extra && q.mayUseWindow(p):
+		return windowSlot, time.Time{}
+	}
+	return noSlot, retryAt
+}
+
+// mayUseWindow reports whether p may get a slot of the window. A silent publish
+// may not, because nothing shows how long it waits in the service.
+func (q *Queue) mayUseWindow(p *Publish) bool {
+	return q.adapts && p.Lane.isFirstTry() && !p.IsSilent && q.isWell()
+}
+
+// Narrow takes a slot from the window, because the Publisher runs out of room.
+func (q *Queue) Narrow() { q.window.narrow() }
+
+// isWell reports whether the service is neither broken nor recovering.
+func (q *Queue) isWell() bool { return !q.gate.Broken() && q.gate.Limit() == q.slots }
+
+// first returns the publish that gets the next slot of a place, or nil.
+func (q *Queue) first(at place) *Publish {
+	for _, p := range q.ready {
+		if p.place() == at {
+			return p
+		}
+	}
+	if p := q.waiting.at(at).first; p != nil && (at.lane == Call || q.mayBegin()) {
+		return p
+	}
+	return nil
+}
+
+// newest returns the publish of a lane that takeExtra prefers, or nil.
+func (q *Queue) newest(lane Lane) *Publish {
 	for _, p := range q.ready {
 		if p.Lane == lane {
 			return p
 		}
 	}
-	if q.lent-len(q.ready) > q.MaxLent && lane != Call {
+	if !q.mayBegin() {
 		return nil
 	}
-	return q.lanes[lane].first
+	return q.waiting.newest(lane)
 }
 
-// newest returns the publish of a lane that takeExtra prefers, or nil.
-func (q *Queue) newest(lane Lane) *Publish {
-	if p := q.first(lane); p == nil || p.lent {
-		return p
-	}
-	return q.lanes[lane].last
-}
+// mayBegin reports whether MaxLent lets further publishes begin.
+func (q *Queue) mayBegin() bool { return q.lent-len(q.ready) <= q.MaxLent }
 
 // Lend frees the slot of a publish that is not ready to be sent. A publish
 // keeps its slot if it tests a broken service, or if takeExtra has returned it.
 func (q *Queue) Lend(p *Publish) {
-	if slices.Contains(q.sent, p) && !q.Gate.Broken() && !p.isExtra {
+	if p.slot != noSlot && !q.gate.Broken() && !p.isExtra {
 		q.release(p)
 		p.lent = true
 		q.lent++
@@ -237,29 +250,36 @@ func (q *Queue) endLoan(p *Publish) {
 
 // hasRoomForFurther reports whether the lane Further may take another slot.
 func (q *Queue) hasRoomForFurther() bool {
-	return q.used[Further]+q.used[Ignored] < q.Slots-(q.Slots+2)/4
+	return q.used[Further]+q.used[Ignored] < q.slots-(q.slots+2)/4
 }
 
 // uncounted returns how many publishes in flight do not count when a lane asks
 // for a slot. The result is negative if the lane must leave slots free.
 func (q *Queue) uncounted(lane Lane) int {
 	switch {
-	case q.Gate.Broken() || q.Gate.Limit() < q.Slots:
+	case !q.isWell():
 		// There are few slots, so the publishes of one account count as one,
 		// and those of the lane Ignored count only for that lane.
 		accounts := make(map[string]bool)
-		for _, p := range q.sent {
+		for p := q.sent.first; p != nil; p = p.next {
 			if p.Lane != Ignored || lane == Ignored {
 				accounts[p.Account] = true
 			}
 		}
-		return len(q.sent) - len(accounts)
-	case lane == Retry:
-		return -(q.Slots + 2) / 4
-	case lane == Ignored:
-		return -q.Slots / 2
+		return q.sent.len - len(accounts)
+	case lane == Retry && !q.isStarved(lane):
+		return -(q.slots + 2) / 4
+	case lane == Ignored && !q.isStarved(lane):
+		return -q.slots / 2
 	}
 	return 0
+}
+
+// isStarved reports whether a lane of retries may take any free slot. A crowd
+// or a lively room leaves too few of them free for as long as it lasts. Such a
+// lane then gets a sixteenth of the slots.
+func (q *Queue) isStarved(lane Lane) bool {
+	return q.used[lane] < q.slots/16 && (q.waiting.hasCrowd() || q.waiting.has(Further))
 }
 
 // takeExtra returns the newest first try, although it has got no slot. It does
@@ -271,19 +291,19 @@ func (q *Queue) uncounted(lane Lane) int {
 func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	newest := q.newest(Known)
 	// If only the lane Further is full, its replies may just be held back.
-	ignoresSome := q.used[Ignored] > 0 || q.lanes[Ignored].first != nil
+	ignoresSome := q.used[Ignored] > 0 || q.waiting.has(Ignored)
 	if newest == nil && q.answered && (ignoresSome || q.hasRoomForFurther()) {
 		newest = q.newest(Further)
 	}
 	if newest == nil && q.answered {
 		newest = q.newest(New)
 	}
-	if newest == nil || q.Gate.InFlight() >= q.Slots+q.Slots/2 {
+	if newest == nil || q.gate.InFlight() >= q.slots+q.slots/2 {
 		return nil, time.Time{}
 	}
 	since := q.extraAt
-	if len(q.sent) > 0 && q.sent[0].began.After(since) {
-		since = q.sent[0].began
+	if oldest := q.oldest(); oldest != nil && oldest.began.After(since) {
+		since = oldest.began
 	}
 	at := since.Add(patience)
 	if q.slowUntil.After(at) {
@@ -292,22 +312,36 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	if now.Before(at) {
 		return nil, at
 	}
-	q.Gate.AdmitCall() // there is room, as checked above
+	q.gate.AdmitCall() // there is room, as checked above
 	q.extraAt = now
 	newest.isExtra = true
-	return q.take(newest, now), time.Time{}
+	return q.take(newest, gateSlot, now), time.Time{}
 }
 
-// take moves a publish from its lane or from q.ready to q.sent.
-func (q *Queue) take(p *Publish, now time.Time) *Publish {
+// oldest returns the publish that has had its slot longest, or nil.
+func (q *Queue) oldest() *Publish {
+	a, b := q.sent.first, q.beyond.first
+	if a == nil || b != nil && b.began.Before(a.began) {
+		return b
+	}
+	return a
+}
+
+// take gives a slot to a publish that waits in its lane or in q.ready.
+func (q *Queue) take(p *Publish, s slot, now time.Time) *Publish {
 	if p.lent {
 		q.endLoan(p)
 	} else {
-		q.Remove(p.Device)
+		q.waiting.remove(p)
 	}
 	p.began = now
-	q.sent = append(q.sent, p)
-	q.used[p.Lane]++
+	p.slot = s
+	if s == windowSlot {
+		q.beyond.pushBack(p)
+	} else {
+		q.sent.pushBack(p)
+		q.used[p.Lane]++
+	}
 	return p
 }
 
@@ -315,10 +349,37 @@ func (q *Queue) take(p *Publish, now time.Time) *Publish {
 type Result uint8
 
 const (
-	Unsent   Result = iota // nothing, because it was not sent or was canceled
-	Answered               // the service has answered, perhaps with an error
-	Missing                // there was no answer
+	Unsent     Result = iota // nothing, because it was not sent or was canceled
+	Unsendable               // nothing, because the Publisher could not take it
+	Missing                  // there was no answer
+	Accepted                 // the service has accepted it
+	Rejected                 // the service has answered with an error about the device
+	Refused                  // the service has answered with an error that an overload can cause
 )
+
+// ResultOf returns the Result for an answer of the service. The arguments
+// describe its error (RFC 6120 §8.3), and are empty for a success.
+//
+// Each crowd has devices whose tokens are stale. The service p2 answers
+// recipient-unavailable for them, although that has the type wait.
+func ResultOf(errorType, condition string) Result {
+	switch condition {
+	case "":
+		if errorType == "" {
+			return Accepted
+		}
+	case "recipient-unavailable":
+		return Rejected
+	case "item-not-found", "gone", "forbidden", "policy-violation", "not-acceptable":
+		if errorType != "wait" {
+			return Rejected
+		}
+	}
+	return Refused
+}
+
+// WasSent reports whether the publish may have reached the service.
+func (r Result) WasSent() bool { return r != Unsent && r != Unsendable }
 
 // End records the end of a publish. If it returns true, the caller must pass
 // the reply to the Gate, which frees the slot.
@@ -326,54 +387,78 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 	if p.lent {
 		q.endLoan(p)
 	}
-	if !slices.Contains(q.sent, p) {
+	if p.IsSilent && r == Refused {
+		q.pauseEarlyEnds(now)
+	}
+	if p.slot == noSlot {
 		return false
 	}
+	q.tellWindow(p, r, now)
 	took := now.Sub(p.began)
 	switch r {
-	case Unsent:
-		q.release(p)
-		return false
-	case Answered:
+	case Accepted, Rejected, Refused:
 		q.answered = true
 		q.slowUntil = time.Time{}
-		hasOlder := p.began.Sub(q.sent[0].began) >= patience
+		hasOlder := p.began.Sub(q.oldest().began) >= patience
 		if took >= patience && p.Lane != Further && !hasOlder {
 			q.slowUntil = now.Add(took + patience) // the next reply is due by then
 		}
-		q.passOver(p.began.Add(-patience))
+		q.passOver(&q.sent, p.began.Add(-patience), now)
+		q.passOver(&q.beyond, p.began.Add(-patience), now)
 	case Missing:
 		q.slowUntil = time.Time{}
-		if took < patience && q.Gate.Broken() {
+		if took < patience && q.gate.Broken() {
 			q.slowUntil = now.Add(time.Hour) // the tries between the pauses renew it
 		}
 	}
-	q.removeSent(p)
+	if p.slot == windowSlot || !r.WasSent() {
+		q.release(p)
+		return false
+	}
+	q.vacate(p)
 	return true
 }
 
-// passOver frees the slots of the publishes that began until the given time. It
-// spares those of the lane Ignored, which would otherwise be sent without
-// limit.
-func (q *Queue) passOver(until time.Time) {
-	for i := 0; i < len(q.sent) && !q.sent[i].began.After(until); {
-		if p := q.sent[i]; p.Lane == Ignored {
-			i++
-		} else {
+// tellWindow passes the result of a publish to the window.
+func (q *Queue) tellWindow(p *Publish, r Result, now time.Time) {
+	switch {
+	case p.IsSilent, r == Unsent:
+	case r == Accepted:
+		q.window.accept(now.Sub(p.began), now)
+	default:
+		q.window.fail(r != Rejected, now)
+	}
+}
+
+// passOver frees the slots of the publishes in l that began until the given
+// time. It spares those of the lane Ignored, which would otherwise be sent
+// without limit.
+func (q *Queue) passOver(l *list, until, now time.Time) {
+	for p := l.first; p != nil && !p.began.After(until); {
+		next := p.next
+		if p.Lane != Ignored {
 			q.release(p)
+			q.tellWindow(p, Missing, now)
 		}
+		p = next
 	}
 }
 
 // release frees the slot of a publish without a result for the Gate.
 func (q *Queue) release(p *Publish) {
-	q.removeSent(p)
-	q.Gate.Cancel()
+	if p.slot == gateSlot {
+		q.gate.Cancel()
+	}
+	q.vacate(p)
 }
 
-// removeSent removes a publish from q.sent.
-func (q *Queue) removeSent(p *Publish) {
-	i := slices.Index(q.sent, p)
-	q.sent = slices.Delete(q.sent, i, i+1)
-	q.used[p.Lane]--
+// vacate takes its slot from a publish. It does not tell the Gate.
+func (q *Queue) vacate(p *Publish) {
+	if p.slot == windowSlot {
+		q.beyond.remove(p)
+	} else {
+		q.sent.remove(p)
+		q.used[p.Lane]--
+	}
+	p.slot = noSlot
 }

@@ -407,7 +407,7 @@ func BenchmarkHandle(b *testing.B) {
 		var published atomic.Int64
 		store := NewMemoryStore()
 		e := benchEngine(b, Config{
-			Store: store, Policy: Policy{ServiceInFlight: 64},
+			Store: store,
 			Publisher: PublisherFunc(func(context.Context, *Notification) error {
 				published.Add(1)
 				return nil
@@ -445,11 +445,11 @@ func BenchmarkHandle(b *testing.B) {
 	// This measures the same for accounts that are already in memory. Publishes
 	// to a device are a second apart, and notifications in between are merged.
 	b.Run("publish=merged", func(b *testing.B) {
-		benchPublishes(b, Config{Policy: Policy{Remember: 16, ServiceInFlight: 64}})
+		benchPublishes(b, Config{Policy: Policy{Remember: 16}})
 	})
 	// Without this interval, each event causes a publish, because the account
 	// has no waiting notification when its next event is raised.
-	each := Policy{Remember: 16, ServiceInFlight: 64, MinInterval: -1}
+	each := Policy{Remember: 16, MinInterval: -1}
 	b.Run("publish=each", func(b *testing.B) { benchPublishes(b, Config{Policy: each}) })
 	// This uses a Logger with the level info.
 	b.Run("publish=each/logger=info", func(b *testing.B) {

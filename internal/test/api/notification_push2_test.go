@@ -759,6 +759,9 @@ func TestPush2EndToEnd(t *testing.T) {
 		published := make(chan push2Message, 100)
 		router := &Router{Host: "example.com"}
 		router.Send = func(_ context.Context, _ string, stanza []byte) error {
+			if strings.Contains(string(stanza), "urn:xmpp:ping") {
+				return nil
+			}
 			var m push2Message
 			assert.NoError(t, xml.Unmarshal(stanza, &m))
 			for _, readable := range []string{"romeo", "light", "secret thread"} {

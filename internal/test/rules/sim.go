@@ -57,7 +57,7 @@ type simAccount struct {
 type simService struct {
 	gate  *push.Service
 	name  string
-	queue sendqueue.Queue
+	queue *sendqueue.Queue
 	at    time.Time // when to ask the service again
 }
 
@@ -112,8 +112,7 @@ func (s *sim) service(name string) *simService {
 		}
 	}
 	v := &simService{gate: push.NewService(s.policy), name: name}
-	v.queue.Gate = v.gate
-	v.queue.Slots = v.gate.Limit()
+	v.queue = sendqueue.NewQueue(v.gate, s.policy.ServiceInFlight == 0)
 	s.services = append(s.services, v)
 	return v
 }
@@ -177,7 +176,7 @@ func (s *sim) settle(a *simAccount) {
 		}
 		v := s.service(k.Service)
 		device := sendqueue.Device{Account: a.name, Node: k.Node}
-		v.queue.Add(device, probe.Lane(a.Account, k.Service, k.Node, s.now), false)
+		v.queue.Add(device, probe.Ticket(a.Account, k.Service, k.Node, s.now), false)
 		s.pump(v)
 	}
 	s.schedulePrune(a)
@@ -241,7 +240,7 @@ func (s *sim) end(f *flight) {
 	var e push.Effects
 	res := f.a.End(f.k, f.reply, s.now, &e)
 	v := s.service(f.k.Service)
-	result := sendqueue.Answered
+	result := sendqueue.ResultOf(f.reply.Type, f.reply.Condition)
 	if f.recalled {
 		result = sendqueue.Unsent
 	} else if !f.reply.Answered() {

@@ -1,0 +1,70 @@
+package push
+
+import (
+	"time"
+
+	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/sendqueue"
+)
+
+// This file makes an attempt the feedback.Listener of its publish.
+
+// expectPingsFor is how long a push service is expected to answer pings after
+// it has answered one. RFC 6120 §8.2.3 demands an answer. But if a service gave
+// none, each of its notifications would be repeated until it expires.
+const expectPingsFor = 24 * time.Hour
+
+// expectPings is called when a publish has succeeded, and its ping was
+// answered. The answer alone is not enough, because a server answers in place
+// of a push service that is down. Dispatcher.mu must be held.
+func (q *serviceQueue) expectPings(now time.Time) {
+	q.expectsPingsUntil = toInstant(now.Add(expectPingsFor))
+	q.keepUntil = max(q.keepUntil, q.expectsPingsUntil)
+}
+
+// AnswersPings implements feedback.Listener.
+func (a *attempt) AnswersPings() bool {
+	a.d.mu.Lock()
+	defer a.d.mu.Unlock()
+	return toInstant(a.d.now()) < a.queue.expectsPingsUntil
+}
+
+// Arrived implements feedback.Listener. The attempt only waits for an error
+// from now on, so it frees its slot as soon as the queue allows it.
+func (a *attempt) Arrived() {
+	d, q := a.d, a.queue
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := d.now()
+	a.hasArrived = true
+	freeAt, ok := q.Arrive(a.Publish, max(len(a.n.Carried), 1), now)
+	switch {
+	case !ok || a.isCrowded:
+	case freeAt.After(now):
+		deadline.SetTimer(&a.earlyEnd, freeAt.Sub(now), func() {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			a.freeSlotEarly()
+		})
+	default:
+		a.freeSlotEarly()
+	}
+}
+
+// freeSlotEarly frees the slot of an attempt whose publish has arrived, if it
+// still has one. Dispatcher.mu must be held.
+func (a *attempt) freeSlotEarly() {
+	q, now := a.queue, a.d.now()
+	if q.End(a.Publish, sendqueue.Accepted, now) {
+		q.service.End(a.Account, Reply{}, now)
+	}
+	a.d.startAttempts(q)
+}
+
+// Crowded implements feedback.Listener.
+func (a *attempt) Crowded() {
+	a.d.mu.Lock()
+	defer a.d.mu.Unlock()
+	a.isCrowded = true
+	a.queue.Narrow()
+}

@@ -1,0 +1,45 @@
+// Package feedback lets the library's Publishers tell the Dispatcher about a
+// publish before it ends. The way is the context of the publish, so it leads
+// through Publishers that wrap others.
+package feedback
+
+import "context"
+
+// A Listener follows one publish. Its methods do not block, and can be called
+// from any goroutine, even after the publish.
+type Listener interface {
+	// AnswersPings reports whether the push service has lately answered a ping.
+	// A publish of Push 2.0 then counts as lost until its ping is answered.
+	AnswersPings() bool
+	// Arrived says that the service has answered a ping that was sent after the
+	// publish. Stanzas keep their order (RFC 6120 §10.1), so the publish has
+	// arrived too.
+	Arrived()
+	// Crowded says that the Publisher will soon refuse publishes, because too
+	// many of them are in flight.
+	Crowded()
+}
+
+// Context is a context with a Listener. Unlike the result of context.WithValue,
+// it can be a field, which saves an allocation. If Listener is nil, it hides
+// the Listener of its parent.
+type Context struct {
+	context.Context
+	Listener Listener
+}
+
+type key struct{}
+
+// Value implements context.Context.
+func (c *Context) Value(k any) any {
+	if k == (key{}) {
+		return c.Listener
+	}
+	return c.Context.Value(k)
+}
+
+// Of returns the Listener of a publish's context, or nil.
+func Of(ctx context.Context) Listener {
+	l, _ := ctx.Value(key{}).(Listener)
+	return l
+}

@@ -1,0 +1,83 @@
+package sendqueue
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+const ms = time.Millisecond
+
+// A trial gives a window whole rounds of results, while a crowd waits.
+type trial struct {
+	window
+	now     time.Time
+	waiting int
+}
+
+func newTrial(waiting int) *trial {
+	return &trial{window: window{base: 64}, now: time.Unix(1, 0), waiting: waiting}
+}
+
+// rounds runs a round for each time of a reply, and returns the slots after
+// each round.
+func (tr *trial) rounds(times ...time.Duration) (slots []int) {
+	for _, took := range times {
+		tr.expire(tr.now)
+		tr.noteWaiting(tr.waiting)
+		tr.now = tr.now.Add(took)
+		for range tr.base + tr.extra {
+			tr.accept(took, tr.now)
+		}
+		slots = append(slots, tr.base+tr.extra)
+	}
+	return slots
+}
+
+func TestWindowGrowsAsNeeded(t *testing.T) {
+	for name, c := range map[string]struct {
+		waiting int
+		trip    time.Duration
+		want    []int
+	}{
+		"no crowd":         {0, 200 * ms, []int{64, 64, 64, 64, 64}},
+		"a room":           {5000, 200 * ms, []int{128, 256, 512, 512, 512}},
+		"an announcement":  {48_000, 200 * ms, []int{128, 256, 512, 750, 750}},
+		"a million":        {1e6, 400 * ms, []int{96, 144, 216, 324, 486, 729, 1024, 1024}},
+		"a nearby service": {48_000, 40 * ms, []int{128, 200, 200}},
+		"a local service":  {48_000, ms, []int{64, 64, 64}},
+		"a slow service":   {48_000, 3 * time.Second, []int{68, 68, 68}},
+	} {
+		tr := newTrial(c.waiting)
+		var got []int
+		for range c.want {
+			got = append(got, tr.rounds(c.trip)...)
+		}
+		assert.Equal(t, c.want, got, name)
+	}
+}
+
+func TestWindowFollowsQueueing(t *testing.T) {
+	got := newTrial(5000).rounds(200*ms, 200*ms, 400*ms, 800*ms, 320*ms)
+	assert.Equal(t, []int{128, 256, 256, 128, 160}, got)
+}
+
+func TestWindowAfterOverload(t *testing.T) {
+	tr := newTrial(5000)
+	tr.rounds(200*ms, 200*ms, 200*ms)
+	for range 32 {
+		tr.fail(true, tr.now)
+	}
+	assert.Equal(t, 480, tr.base+tr.extra, "each failure takes a slot")
+	for range 480 - 32 {
+		tr.accept(200*ms, tr.now)
+	}
+	assert.Equal(t, 360, tr.base+tr.extra)
+	assert.Equal(t, []int{382, 405}, tr.rounds(200*ms, 200*ms))
+
+	tr.noteWaiting(0)
+	tr.now = tr.now.Add(longestRound)
+	tr.expire(tr.now)
+	assert.Equal(t, []int{128, 256}, tr.rounds(200*ms, 200*ms), "the next crowd")
+}

@@ -1,0 +1,219 @@
+package crowd
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// run runs a subtest in virtual time.
+func run(t *testing.T, name string, f func(t *testing.T)) {
+	t.Run(name, func(t *testing.T) { synctest.Test(t, f) })
+}
+
+// TestOrdinaryFaults checks that a crowd is quick although its service is not
+// perfect. With 64 slots, it would take 9.3 seconds.
+func TestOrdinaryFaults(t *testing.T) {
+	testenv.Long(t)
+	const n = 3000
+	everyTenth := func(e *push.ReplyError) func(int) fault {
+		return func(phone int) fault {
+			if phone%10 == 3 {
+				return fault{refusal: e}
+			}
+			return fault{}
+		}
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	for name, f := range map[string]func(int) fault{
+		"stale tokens": everyTenth(errGone),
+		"stale tokens at p2": everyTenth(
+			&push.ReplyError{Type: "wait", Condition: "recipient-unavailable"}),
+		"varying round trip": func(int) fault {
+			return fault{delay: time.Duration(random.Int64N(int64(trip)))}
+		},
+	} {
+		run(t, name, func(t *testing.T) {
+			w := &world{fault: f}
+			w.start(t, n)
+			began := w.Say(n, "Hello all")
+			time.Sleep(10 * time.Second)
+			got := w.Tally(n, began)
+			assert.Less(t, got.Last, 4*time.Second)
+			assert.LessOrEqual(t, got.Silent, n/10)
+			assert.Zero(t, got.Twice)
+		})
+	}
+}
+
+// TestFixedLimit checks that an explicit ServiceInFlight does not adapt, even
+// if it is 64.
+func TestFixedLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 500
+		w := new(world)
+		w.config.Policy.ServiceInFlight = 64
+		w.start(t, n)
+		began := w.Announce(n)
+		time.Sleep(time.Minute)
+		assert.Equal(t, Tally{Last: 1500 * time.Millisecond}, w.Tally(n, began))
+		assert.Equal(t, 64, w.mostOpen)
+	})
+}
+
+// TestPersonalAlerts checks that what is meant for one user does not wait for
+// the end of a crowd, even if her phone already waits in that crowd.
+func TestPersonalAlerts(t *testing.T) {
+	const n = 800
+	for name, send := range map[string]func(w *world){
+		"room":         func(w *world) { w.Say(n, "Hello all") },
+		"announcement": func(w *world) { w.Announce(n) },
+	} {
+		run(t, name, func(t *testing.T) {
+			w := &world{capacity: 100}
+			w.start(t, n+1)
+			send(w)
+			time.Sleep(time.Second)
+			sent := w.Write(n, "chat", romeo, hello)
+			w.Write(n-1, "chat", romeo, hello)
+			w.Write(n-2, "normal", "other@muc.example.com",
+				`<x xmlns="http://jabber.org/protocol/muc#user"><invite from="`+romeo+`"/></x>`)
+			w.Write(n-3, "chat", Room+"/romeo", hello)
+			w.Say(n, fmt.Sprintf("nick%dx: are you there?", n-4))
+			time.Sleep(time.Minute)
+			for i, what := range []string{
+				"bystander", "private message", "invitation", "whisper in the room", "mention",
+			} {
+				assert.Less(t, w.Wait(n-i, sent), 1500*time.Millisecond, what)
+			}
+			assert.Greater(t, w.Wait(n-5, sent), 5*time.Second, "a member of the crowd")
+		})
+	}
+}
+
+// TestRetries checks that a private message is repeated in time, although a
+// lively room keeps its push service busy.
+func TestRetries(t *testing.T) {
+	testenv.Long(t)
+	const n = 400
+	for name, c := range map[string]struct {
+		fault fault
+		limit time.Duration
+	}{
+		"refused": {fault{refusal: errBusy}, 8 * time.Second},
+		"lost":    {fault{lost: true}, 38 * time.Second},
+	} {
+		run(t, name, func(t *testing.T) {
+			hasFailed := false
+			w := &world{capacity: 100}
+			w.fault = func(phone int) fault {
+				if phone != n || hasFailed {
+					return fault{}
+				}
+				hasFailed = true
+				return c.fault
+			}
+			w.start(t, n+1)
+			w.Say(n, "Hello all")
+			sent := w.Write(n, "chat", romeo, hello)
+			for range 25 {
+				time.Sleep(2 * time.Second)
+				w.Say(n, "And another thing")
+			}
+			assert.Less(t, w.Wait(n, sent), c.limit)
+		})
+	}
+}
+
+// TestWeakService checks that a service which queues publishes is not flooded.
+func TestWeakService(t *testing.T) {
+	testenv.Long(t)
+	for _, capacity := range []int{100, 300, 1000} {
+		run(t, fmt.Sprint(capacity), func(t *testing.T) {
+			n := 5 * capacity
+			w := &world{capacity: capacity}
+			w.start(t, n+probes)
+			began := w.Announce(n)
+			assert.Less(t, w.longestWait(n, call), time.Second)
+			got := w.Tally(n, began)
+			assert.Equal(t, Tally{Last: min(got.Last, 6*time.Second)}, got)
+		})
+	}
+}
+
+// TestQuota checks that a service which refuses publishes above a rate has to
+// refuse few of them.
+func TestQuota(t *testing.T) {
+	testenv.Long(t)
+	synctest.Test(t, func(t *testing.T) {
+		const n = 4000
+		w := &world{quota: 600}
+		w.start(t, n)
+		began := w.Announce(n)
+		time.Sleep(time.Hour)
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent+got.Twice)
+		assert.Less(t, w.refused, n/6)
+	})
+}
+
+// TestFailuresAtPeak checks what it costs if something fails while the most
+// publishes are in flight.
+func TestFailuresAtPeak(t *testing.T) {
+	testenv.Long(t)
+	const n, peak, mostInFlight = 3000, 1500, 512
+	run(t, "replies are lost", func(t *testing.T) {
+		w := new(world)
+		w.failAt(peak, 3*time.Second, fault{mute: true})
+		w.start(t, n+2)
+		began := w.Announce(n)
+		time.Sleep(5 * time.Second)
+		sent := w.Write(n, "chat", romeo, call)
+		w.Write(n+1, "chat", romeo, hello)
+		time.Sleep(time.Hour)
+		assert.Equal(t, trip/2, w.Wait(n, sent), "a call")
+		assert.Less(t, w.Wait(n+1, sent), 2*time.Second, "a private message")
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent)
+		assert.LessOrEqual(t, got.Twice, mostInFlight+5)
+	})
+	run(t, "the service slows down", func(t *testing.T) {
+		w := new(world)
+		w.fault = func(int) fault {
+			if w.tries == peak {
+				w.capacity = 20
+			}
+			return fault{}
+		}
+		w.start(t, n+probes)
+		began := w.Announce(n)
+		assert.Less(t, w.longestWait(n, call), 26*time.Second)
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent+got.Twice)
+	})
+	run(t, "the server stops", func(t *testing.T) {
+		w := new(world)
+		w.start(t, n)
+		began := w.Announce(n)
+		time.Sleep(4*trip + time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.NoError(t, w.host.Close(ctx))
+		next, err := push.New(w.config)
+		require.NoError(t, err)
+		next.Resumed()
+		time.Sleep(time.Minute)
+		require.NoError(t, next.Close(t.Context()))
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent+got.Twice)
+	})
+}

@@ -1,0 +1,72 @@
+package crowd
+
+import (
+	"flag"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+var (
+	sizes = flag.String("crowd.phones", "2000", "the sizes of the crowds, separated by commas")
+	trips = flag.String("crowd.trips", "200ms", "the round trips, separated by commas")
+)
+
+// A Setup returns a server whose push service has the given round trip, and
+// lets the phones ring.
+type Setup func(t *testing.T, p *Phones, trip time.Duration) *pushhost.Host
+
+// Measure logs when the last phone of a crowd rings, for each size and round
+// trip of the flags. One other phone has rung shortly before, so a connection
+// is open. It fails unless the time is within limit, which gets the size.
+//
+// Measure is for tests, because a benchmark cannot use virtual time.
+func Measure(t *testing.T, setup Setup, enable func(int) string, limit func(int) time.Duration) {
+	testenv.Long(t)
+	for size := range strings.SplitSeq(*sizes, ",") {
+		n, err := strconv.Atoi(size)
+		require.NoError(t, err)
+		for text := range strings.SplitSeq(*trips, ",") {
+			trip, err := time.ParseDuration(text)
+			require.NoError(t, err)
+			var got Tally
+			synctest.Test(t, func(t *testing.T) {
+				p := new(Phones)
+				p.Start(t, setup(t, p, trip), n+1, enable)
+				p.Write(n, "chat", "romeo@example.net/a", "<body>Hi</body>")
+				time.Sleep(5 * time.Second)
+				began := p.Announce(n)
+				time.Sleep(2 * limit(n))
+				got = p.Tally(n, began)
+			})
+			name := fmt.Sprintf("%d phones, round trip %v", n, trip)
+			t.Logf("%s: the last rings after %v", name, got.Last.Round(10*time.Millisecond))
+			assert.Equal(t, Tally{Last: min(got.Last, limit(n))}, got, name)
+		}
+	}
+}
+
+// Limit is the time for n phones at a round trip of up to 200 ms.
+func Limit(n int) time.Duration {
+	if n <= 2000 {
+		return 1500 * time.Millisecond
+	}
+	if n <= 50_000 {
+		return min(time.Second+time.Duration(n)*time.Second/2500, 15*time.Second)
+	}
+	return time.Duration(n) * 15 * time.Second / 50_000
+}
+
+// LimitPush2 is like Limit, for Push 2.0.
+func LimitPush2(n int) time.Duration {
+	return max(4*time.Second, time.Duration(n-900)*time.Second/100)
+}

@@ -1,0 +1,133 @@
+package crowd
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+)
+
+// TestPush2DeadLink checks that a dead link loses no alert, if the service has
+// answered a ping before.
+func TestPush2DeadLink(t *testing.T) {
+	run(t, "in a crowd", func(t *testing.T) {
+		const n = 500
+		w := &world{enable: EnablePush2}
+		w.failAt(n/2, 30*time.Second, fault{lost: true})
+		w.start(t, n)
+		began := w.Announce(n)
+		time.Sleep(time.Hour)
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent+got.Twice)
+	})
+	run(t, "after a quiet night", func(t *testing.T) {
+		w := &world{enable: EnablePush2}
+		w.failAt(2, 10*time.Second, fault{lost: true})
+		w.start(t, 2)
+		w.Write(0, "chat", romeo, hello)
+		time.Sleep(10 * time.Hour)
+		sent := w.Write(1, "chat", romeo, hello)
+		time.Sleep(time.Hour)
+		assert.Less(t, w.Wait(1, sent), time.Minute)
+	})
+}
+
+// TestPush2WithoutPings checks that a service which ignores pings gets each
+// publish once, and only 64 of them in two seconds.
+func TestPush2WithoutPings(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 200
+		w := &world{enable: EnablePush2}
+		w.fault = func(phone int) fault { return fault{lost: phone < 0} }
+		w.start(t, n)
+		began := w.Announce(n)
+		time.Sleep(time.Hour)
+		assert.Equal(t, Tally{Last: 6*time.Second + trip/2}, w.Tally(n, began))
+	})
+}
+
+// TestPush2BouncedPing checks that pings are not expected because a server has
+// answered one in place of its push service.
+func TestPush2BouncedPing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		bounce := &push.ReplyError{Type: "wait", Condition: "service-unavailable"}
+		w := &world{enable: EnablePush2}
+		w.fault = func(phone int) fault {
+			if w.tries == 1 {
+				return fault{refusal: bounce}
+			}
+			return fault{lost: phone < 0}
+		}
+		w.start(t, 1)
+		began := w.Announce(1)
+		time.Sleep(time.Hour)
+		got := w.Tally(1, began)
+		assert.Zero(t, got.Silent+got.Twice)
+	})
+}
+
+// TestPush2WeakService checks how long a call waits in a service that does 100
+// stanzas a second.
+func TestPush2WeakService(t *testing.T) {
+	testenv.Long(t)
+	const n = 2500
+	for name, c := range map[string]struct {
+		pingsPass bool
+		limit     time.Duration
+	}{
+		"pings wait too": {false, 2 * time.Second},
+		"pings pass":     {true, 10 * time.Second},
+	} {
+		run(t, name, func(t *testing.T) {
+			w := &world{enable: EnablePush2, capacity: 100, pingsPass: c.pingsPass}
+			w.start(t, n+probes)
+			began := w.Announce(n)
+			assert.Less(t, w.longestWait(n, call), c.limit)
+			got := w.Tally(n, began)
+			assert.Zero(t, got.Silent+got.Twice)
+		})
+	}
+}
+
+// TestPush2Quota checks that a service which refuses publishes above a rate has
+// to refuse few of them.
+func TestPush2Quota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 800
+		w := &world{enable: EnablePush2, quota: 50}
+		w.start(t, n)
+		began := w.Announce(n)
+		time.Sleep(time.Hour)
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent+got.Twice)
+		assert.Less(t, w.refused, n/4)
+	})
+}
+
+// TestRouterLimit checks that a crowd does not use up a Router.Limit that is
+// enough for 64 slots.
+func TestRouterLimit(t *testing.T) {
+	testenv.Long(t)
+	const n = 1500
+	for name, enable := range map[string]func(int) string{
+		"XEP-0357": Enable, "Push 2.0": EnablePush2,
+	} {
+		run(t, name, func(t *testing.T) {
+			w := &world{enable: enable}
+			w.router.Limit = 256
+			w.config.Observer = &push.Observer{
+				Replied: func(_ time.Time, _ *push.Notification, r push.Reply, _ push.Result,
+					_ time.Duration) {
+					assert.Zero(t, r)
+				},
+			}
+			w.start(t, n+probes)
+			w.Announce(n)
+			assert.Equal(t, trip/2, w.longestWait(n, call))
+		})
+	}
+}
