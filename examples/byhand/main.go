@@ -33,11 +33,13 @@ func main() {
 
 	ctx := context.Background()
 	var s server
+	rang := make(chan struct{}, 1)
 	// route stands for the way to the push service, which replies at once.
 	route := func(_ context.Context, to string, iq []byte) error {
 		fmt.Println("ring through", to)
 		id := parse("", "", to, iq).MessageID
 		s.iqReply(fmt.Appendf(nil, `<iq type="result" from=%q id=%q/>`, to, id))
+		rang <- struct{}{}
 		return nil
 	}
 	if err := s.start(push.NewMemoryStore(), route); err != nil {
@@ -73,13 +75,15 @@ func main() {
 	fmt.Println("The phone loses its connection, and Romeo writes again.")
 	s.connectionLost(ctx, phone)
 	romeoWrites("archive-2")
+	<-rang // the Engine publishes from a goroutine of its own
 
+	fmt.Println("The server stops.")
 	var offline []push.Stanza
 	store := func(m push.Stanza) { offline = append(offline, m) }
 	if err := s.stop([]*session{phone}, store); err != nil {
 		log.Fatal(err)
 	}
 	for _, m := range offline {
-		fmt.Printf("The server has stopped, and stored %s offline.\n", m.ID)
+		fmt.Printf("It has stored %s offline.\n", m.ID)
 	}
 }

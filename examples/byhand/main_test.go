@@ -7,5 +7,6 @@ func Example() {
 	// Romeo writes, and the phone acknowledges his message.
 	// The phone loses its connection, and Romeo writes again.
 	// ring through push.example.net
-	// The server has stopped, and stored archive-2 offline.
+	// The server stops.
+	// It has stored archive-2 offline.
 }
