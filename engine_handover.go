@@ -8,7 +8,6 @@ import (
 	"time"
 	"weak"
 
-	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/seen"
 )
@@ -54,7 +53,7 @@ const (
 	maxIdlePause = 15 * time.Minute
 )
 
-// leaseTimeout limits each call of a Lease.
+// leaseTimeout limits the calls of a Lease while the Engine runs.
 const leaseTimeout = 5 * time.Second
 
 // handover contains what an Engine needs to overlap with other processes.
@@ -137,8 +136,10 @@ func (e *Engine) renewInBackground() {
 	}
 	lastPause := time.Duration(h.idlePause.Swap(0))
 	for _, shelf := range h.shelves.emptied() {
-		vacate := func(ctx context.Context) error { return h.lease.Vacate(ctx, shelf) }
-		if err := e.callLease(e.ctx, leaseTimeout, vacate); err == nil {
+		vacate := func(ctx context.Context) (struct{}, error) {
+			return struct{}{}, h.lease.Vacate(ctx, shelf)
+		}
+		if _, err := hostcall.Ask(e.ctx, &e.hooks.lease, "", leaseTimeout, vacate); err == nil {
 			h.shelves.forget(shelf)
 		}
 	}
@@ -212,29 +213,36 @@ func (e *Engine) shareHashKey(en *entry) {
 	}
 }
 
-// endLease is the last step of Close. It gets a moment even if ctx has ended,
-// because the next Engine would otherwise wait for the Lease to expire.
-func (e *Engine) endLease(ctx context.Context) {
+// These are the limits of the wait for Lease.End. It gets a moment even if Close
+// has no time left, because the next Engine would wait for the Lease to expire.
+const (
+	minEndWait = 30 * time.Millisecond
+	maxEndWait = time.Second
+)
+
+// endLease starts the call of Lease.End. The result waits for that call, within
+// the limits and until its context ends.
+func (e *Engine) endLease() (await func(context.Context)) {
 	h := &e.handover
 	if h.lease == nil {
-		return
+		return func(context.Context) {}
 	}
-	deadline.StopTimer(h.timer)
-	const least, most = 30 * time.Millisecond, time.Second
-	limit := most
-	if end, ok := ctx.Deadline(); ok {
-		limit = min(max(time.Until(end), least), most)
+	h.timer.Stop()
+	call, finish := context.WithTimeout(context.Background(), maxEndWait)
+	go func() {
+		defer finish()
+		_ = e.hooks.lease.Guard(func() error { return h.lease.End(call) })
+	}()
+	moment := time.After(minEndWait)
+	return func(ctx context.Context) {
+		select {
+		case <-call.Done():
+			return
+		case <-moment:
+		}
+		select {
+		case <-call.Done():
+		case <-ctx.Done():
+		}
 	}
-	if ctx.Err() != nil {
-		limit = least
-	}
-	_ = e.callLease(context.WithoutCancel(ctx), limit, h.lease.End) // or it expires
-}
-
-// callLease calls a method of the Lease that returns only an error.
-func (e *Engine) callLease(ctx context.Context, limit time.Duration,
-	call func(context.Context) error) error {
-	ask := func(ctx context.Context) (struct{}, error) { return struct{}{}, call(ctx) }
-	_, err := hostcall.Ask(ctx, &e.hooks.lease, "", limit, ask)
-	return err
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -93,13 +94,20 @@ type rowRegister struct {
 
 func newRowRegister(s *Store, host string) *rowRegister {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", s.options.Owner, host))
-	return &rowRegister{
+	r := &rowRegister{
 		s:     s,
 		stem:  fmt.Sprintf("%s%x ", leasePrefix, sum[:8]),
 		token: rand.Text(),
 		taken: make(map[int]leaseRow),
 	}
+	openTokens.Store(r.token, true)
+	return r
 }
+
+// openTokens contains the tokens of this process's leases that have not ended.
+// The next Engine of the process thus knows of an end that had no time to reach
+// the database.
+var openTokens sync.Map
 
 func (r *rowRegister) expires() bool { return true }
 
@@ -202,8 +210,10 @@ func (r *rowRegister) write(ctx context.Context, shelf int) (ok bool, err error)
 func (r *rowRegister) isAlive(ctx context.Context, row leaseRow) (bool, error) {
 	beat := row.heartbeat()
 	isRunning := beat.process.isRunning()
+	_, isOpen := openTokens.Load(row.token)
+	hasEnded := row.token == "" || beat.process == thisProcess() && !isOpen
 	switch {
-	case row.token == "", row.token == r.token, isRunning == push.FactNo:
+	case hasEnded, row.token == r.token, isRunning == push.FactNo:
 		return false, nil
 	case !r.isStarting:
 		// After an outage of the database, the holder needs time to come back.
@@ -254,6 +264,7 @@ func (r *rowRegister) vacate(ctx context.Context, shelf int) error {
 }
 
 func (r *rowRegister) end(ctx context.Context) error {
+	openTokens.Delete(r.token)
 	const abandon = `UPDATE {kept} SET key_id = ''
 		WHERE owner > $1 AND owner < $2 AND account = '' AND key_id = $3`
 	_, err := r.s.execAlone(ctx, abandon, r.stem, r.stem+afterDigits, r.token)

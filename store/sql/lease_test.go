@@ -282,6 +282,18 @@ func TestLeases(t *testing.T) {
 	})
 }
 
+func TestEndWithoutTimeIsKnownInTheProcess(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		s := d.open(t, nil)
+		l, _ := newLease(t, s, "example.com")
+		ended, cancel := context.WithCancel(ctx)
+		cancel()
+		_ = l.End(ended)
+		_, shelves := newLease(t, s, "example.com")
+		assert.Equal(t, []int{0}, shelves)
+	})
+}
+
 func TestSimultaneousStartsGetAShelfEach(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		s := d.open(t, nil)

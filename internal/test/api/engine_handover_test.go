@@ -223,7 +223,7 @@ func TestKeeperWithoutShelvesLosesNothing(t *testing.T) {
 	})
 }
 
-// countingLeaser counts the renewals of Leases that do not expire.
+// countingLeaser counts the renewals of Leases.
 type countingLeaser struct {
 	Leaser
 	renewals atomic.Int64
@@ -238,13 +238,12 @@ type countingLease struct {
 
 func (l countingLease) Renew(ctx context.Context) (LeaseStatus, error) {
 	l.c.renewals.Add(1)
-	status, err := l.Lease.Renew(ctx)
-	status.Expires = false
-	return status, err
+	return l.Lease.Renew(ctx)
 }
 
 func TestRenewalsAreRareWhileIdle(t *testing.T) {
 	deploy(t, func(t *testing.T, d deployment) {
+		d.db.Lasting = true
 		leaser := &countingLeaser{Leaser: d.db}
 		e := d.startWith((&double.Store{Store: d.db}).Full().WithLeaser(leaser))
 		pass(24 * time.Hour)
@@ -257,4 +256,52 @@ func TestRenewalsAreRareWhileIdle(t *testing.T) {
 		pass(time.Hour)
 		assert.Zero(t, leaser.renewals.Load(), "renewals after Close")
 	})
+}
+
+// hangingLeaser returns Leases whose methods ignore their contexts, and block
+// once hangs is set.
+type hangingLeaser struct {
+	Leaser
+	hangs   atomic.Bool
+	release chan struct{}
+}
+
+func (h *hangingLeaser) Lease(host string) Lease { return hangingLease{h.Leaser.Lease(host), h} }
+
+type hangingLease struct {
+	Lease
+	h *hangingLeaser
+}
+
+func (l hangingLease) Renew(ctx context.Context) (LeaseStatus, error) {
+	if l.h.hangs.Load() {
+		<-l.h.release
+	}
+	return l.Lease.Renew(ctx)
+}
+
+func (l hangingLease) End(ctx context.Context) error {
+	<-l.h.release
+	return l.Lease.End(ctx)
+}
+
+func TestHangingLeaseDelaysNothing(t *testing.T) {
+	for _, hangs := range []bool{false, true} {
+		for _, limit := range []time.Duration{0, 500 * time.Millisecond} {
+			deploy(t, func(t *testing.T, d deployment) {
+				leaser := &hangingLeaser{Leaser: d.db, release: make(chan struct{})}
+				defer close(leaser.release)
+				e := d.startWith((&double.Store{Store: d.db}).Full().WithLeaser(leaser))
+				leaser.hangs.Store(hangs)
+				pass(time.Minute)
+				d.down.Store(false)
+				handle(t, e, offline("1"))
+				pass(2 * time.Second)
+				assert.Equal(t, 1, d.phones.Accepted(juliet))
+				began := time.Now()
+				_ = closeWithin(t, e, limit)
+				assert.LessOrEqual(t, time.Since(began), limit+100*time.Millisecond)
+			})
+		}
+	}
 }

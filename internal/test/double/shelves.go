@@ -20,6 +20,9 @@ const LeaseExpiry = 10 * time.Second
 // a FullStore, because New refuses a second Engine for one Keeper.
 type Shelves struct {
 	*push.MemoryStore // has the registrations, and shelf 0
+	// Lasting makes a Lease last until its end, as a lock on a file does. An
+	// idle Engine then renews it rarely, so that virtual weeks pass quickly.
+	Lasting bool
 
 	mu      sync.Mutex
 	further map[int]*push.MemoryStore  // the other shelves
@@ -83,14 +86,15 @@ func (s *Shelves) Lease(host string) push.Lease {
 	if s.holders[host] == nil {
 		s.holders[host] = make(map[int]holding)
 	}
-	return &lease{mu: &s.mu, holders: s.holders[host]}
+	return &lease{mu: &s.mu, holders: s.holders[host], isLasting: s.Lasting}
 }
 
 // lease implements push.Lease.
 type lease struct {
-	mu       *sync.Mutex
-	holders  map[int]holding
-	hasEnded bool
+	mu        *sync.Mutex
+	holders   map[int]holding
+	isLasting bool
+	hasEnded  bool
 }
 
 func (l *lease) Renew(context.Context) (push.LeaseStatus, error) {
@@ -101,6 +105,9 @@ func (l *lease) Renew(context.Context) (push.LeaseStatus, error) {
 	}
 	now := time.Now()
 	own := holding{by: l, until: now.Add(LeaseExpiry)}
+	if l.isLasting {
+		own.until = now.AddDate(100, 0, 0)
+	}
 	isOwn := func(h holding) bool { return h.by == l }
 	if !slices.ContainsFunc(slices.Collect(maps.Values(l.holders)), isOwn) {
 		lowest := 0
@@ -109,7 +116,7 @@ func (l *lease) Renew(context.Context) (push.LeaseStatus, error) {
 		}
 		l.holders[lowest] = own
 	}
-	status := push.LeaseStatus{Expires: true, Seed: "seed"}
+	status := push.LeaseStatus{Expires: !l.isLasting, Seed: "seed"}
 	for _, n := range slices.Sorted(maps.Keys(l.holders)) {
 		if h := l.holders[n]; !isOwn(h) && h.until.After(now) {
 			status.Shared = true

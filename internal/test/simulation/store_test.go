@@ -3,6 +3,7 @@ package simulation
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -27,7 +28,9 @@ var storeMethods = []part{storeList, storeEnable, storeRemove, storeUpdate, stor
 // store returns the process's view of the database.
 func (p *process) store() push.Store {
 	var store push.Store = &double.Store{Store: p.db, Before: p.callStore}
-	if p.keeper {
+	if p.overlaps {
+		store = store.(*double.Store).Full().WithLeaser(p.db)
+	} else if p.keeper {
 		store = store.(*double.Store).Full()
 	}
 	if !p.cache {
@@ -36,6 +39,13 @@ func (p *process) store() push.Store {
 	return double.Cached(store, func(account string) ([]push.Registration, bool) {
 		rs, _ := p.db.Cached(account)
 		return rs, len(account)%2 == 0 // it knows some accounts
+	})
+}
+
+// troublesKept reports whether the method Kept is in trouble.
+func (s *server) troublesKept() bool {
+	return slices.ContainsFunc(s.ongoing, func(tr *ongoing) bool {
+		return (tr.what == storeKept || tr.what == theStore) && s.now() < tr.until
 	})
 }
 
