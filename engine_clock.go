@@ -48,6 +48,7 @@ func (h *hostCode) withOwnTimes(ev Event) Event {
 	}
 	switch e := ev.(type) {
 	case SessionRestored:
+		e.Since = h.onOwnClock(e.Since)
 		e.Until = h.onOwnClock(e.Until)
 		ev = e
 	case HibernationStart:

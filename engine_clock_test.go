@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests the times that a host hands to an Engine whose clock differs
@@ -22,8 +24,8 @@ type skewedEngine struct {
 var skewedPhone = SessionID{Account: testAccount, ID: "s1"}
 
 // eachSkew runs a test in virtual time with a right clock, after a suspension
-// or a step ahead, and after a step back.
-func eachSkew(t *testing.T, veto Vetoer, test func(*testing.T, *skewedEngine)) {
+// or a step ahead, and after a step back. The Engine has the hooks of cfg.
+func eachSkew(t *testing.T, cfg Config, test func(*testing.T, *skewedEngine)) {
 	for _, skew := range []time.Duration{0, time.Hour, -time.Hour} {
 		run := func(t *testing.T) {
 			e := &skewedEngine{t: t, sent: make(chan Notification, 10)}
@@ -34,7 +36,7 @@ func eachSkew(t *testing.T, veto Vetoer, test func(*testing.T, *skewedEngine)) {
 			var err error
 			e.Engine, err = New(Config{
 				Host: "example.com", Store: NewMemoryStore(),
-				Publisher: PublisherFunc(publish), Veto: veto,
+				Publisher: PublisherFunc(publish), Veto: cfg.Veto, Chats: cfg.Chats,
 				Policy: Policy{CarryStanzas: true},
 			})
 			require.NoError(t, err)
@@ -71,7 +73,7 @@ func TestNotBeforeWithSkew(t *testing.T) {
 		"Since":        func(n *Notification) time.Time { return n.Since.Add(delay) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachSkew(t, veto, func(t *testing.T, e *skewedEngine) {
+			eachSkew(t, Config{Veto: veto}, func(t *testing.T, e *skewedEngine) {
 				began = time.Now()
 				e.raise(Offline{Account: testAccount, Stanza: Stanza{ID: "1", Class: ClassImportant}})
 				n := <-e.sent
@@ -109,7 +111,7 @@ func TestUntilWithSkew(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachSkew(t, nil, func(t *testing.T, e *skewedEngine) {
+			eachSkew(t, Config{}, func(t *testing.T, e *skewedEngine) {
 				e.raise(event(time.Now().Add(10 * time.Minute)))
 				for _, want := range []int{1, 0} {
 					time.Sleep(9 * time.Minute)
@@ -122,13 +124,57 @@ func TestUntilWithSkew(t *testing.T) {
 	}
 }
 
+// A phone in a room is woken 36 hours after it has lost its connection.
+func TestSinceWithSkew(t *testing.T) {
+	eachSkew(t, Config{}, func(t *testing.T, e *skewedEngine) {
+		since := time.Now().Add(-24 * time.Hour)
+		e.raise(SessionRestored{
+			Session: skewedPhone, Bound: Key{Service: "push.example.net"}, IsBound: true,
+			Hibernated: true, Extended: true, InRoom: FactYes, Since: since,
+		})
+		<-e.sent
+		expect(t, "the time until the wake-up", time.Since(since), 36*time.Hour)
+	})
+}
+
+// muteUntil mutes all chats until a time, and counts its queries.
+type muteUntil struct {
+	end     time.Time
+	queries int
+}
+
+func (m *muteUntil) Chat(context.Context, string, string) (info ChatInfo, _ error) {
+	m.queries++
+	if time.Now().Before(m.end) {
+		info.Settings = []wishes.ChatSetting{{Notify: wishes.NotifyNever}}
+		info.Expires = m.end
+	}
+	return info, nil
+}
+
+// The host is asked once during a mute, and again as soon as it has ended.
+func TestExpiresWithSkew(t *testing.T) {
+	mute := new(muteUntil)
+	eachSkew(t, Config{Chats: mute}, func(t *testing.T, e *skewedEngine) {
+		*mute = muteUntil{end: time.Now().Add(5 * time.Second)}
+		for _, id := range []string{"1", "2", "3"} {
+			e.raise(Offline{Account: testAccount, Stanza: Stanza{
+				ID: id, From: "romeo@example.net/a", Class: ClassImportant,
+			}})
+			time.Sleep(3 * time.Second)
+		}
+		expect(t, "the number of queries", mute.queries, 2)
+		expect(t, "the number of alerts", len(e.sent), 1)
+	})
+}
+
 // A call rings for a minute. An older one is a missed call.
 func TestCallSentWithSkew(t *testing.T) {
 	for age, want := range map[time.Duration]Class{
 		10 * time.Second: ClassUrgent,
 		10 * time.Minute: ClassImportant,
 	} {
-		eachSkew(t, nil, func(t *testing.T, e *skewedEngine) {
+		eachSkew(t, Config{}, func(t *testing.T, e *skewedEngine) {
 			sent := time.Now().Add(-age)
 			call := &Call{ID: "c1", Sent: sent}
 			e.raise(Offline{Account: testAccount, Stanza: Stanza{
