@@ -30,6 +30,7 @@ import (
 //	nothing is left                  ends
 //	a repeated enable                          ends      ends
 //	a changed enable                           ends      ends      is a retry
+//	a new token            ends      ends      ends      ends      ends
 //	a shorter Interval     shortens                      shortens
 //
 // An enable that ends a block or a hold also ends the pause. There is no pause
@@ -268,6 +269,15 @@ func (t *throttle) recordEnable(isChanged bool) {
 	if t.isBlocked() && !t.serviceBlocks {
 		t.endWaits()
 	}
+}
+
+// recordNewToken ends the waits and the failures that came with the pending
+// notification of a device's old token. They say nothing about the new one.
+func (t *throttle) recordNewToken() {
+	t.endWaits()
+	t.lastError = 0
+	t.endFailures()
+	t.shortenBackoff()
 }
 
 // This part counts the tries and the failures. They determine the length of the

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -69,5 +70,37 @@ func TestNewTokenAtLimitRemovesNoOtherDevice(t *testing.T) {
 		w.registerTablet("new")
 		want := []string{"new", "other0", "other1", "other2", "other3"}
 		assert.ElementsMatch(t, want, w.tokensOf(juliet))
+	})
+}
+
+// A new token does not inherit the long wait that the old one has earned.
+func TestNewTokenRingsAtOnce(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.registerTablet("old")
+		w.answerAll(down)
+		w.chatFor(3 * time.Hour)
+		w.receive(romeo, textHi)
+		w.expect(time.Second)
+		w.answerAll(accepted)
+		w.registerTablet("new")
+		w.receive(romeo, textHi)
+		assert.NotEmpty(t, w.after(5*time.Second))
+	})
+}
+
+// Devices of Push 2.0 have a limit of their own.
+func TestNewTokenGetsWaitingAlertBesideOtherKinds(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.registerTablet("old")
+		w.answerNext(busy("30"))
+		w.receive(romeo, textHi)
+		w.expect(5 * time.Second)
+		for i := range 4 {
+			key := push.Key{Service: "push.example.net", Node: fmt.Sprint(push.Push2Node, i)}
+			_, err := w.store.Enable(t.Context(), push.Registration{Account: juliet, Key: key}, 0)
+			require.NoError(t, err)
+		}
+		w.registerTablet("new")
+		w.expect(time.Hour, "new text romeo@example.net")
 	})
 }
