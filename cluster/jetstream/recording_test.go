@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
@@ -56,6 +57,56 @@ func TestRecordingAfterTakeover(t *testing.T) {
 	require.NoError(t, err)
 	assert.Contains(t, string(recording), push.ReasonLive.String())
 	assert.NotContains(t, string(recording), "s3cret")
+	replay := trace.NewReplay(func(l *trace.Line) {
+		assert.NotEqual(t, "difference", l.Kind, l.Text)
+	})
+	require.ErrorIs(t, replay.Run(trace.NewReader(bytes.NewReader(recording))), io.EOF)
+	assert.Zero(t, replay.Incomparable())
+}
+
+// A replay must repeat the Decisions on reports that have waited for another
+// node.
+func TestRecordingOfWaits(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	dir := t.TempDir()
+	recorder, err := trace.NewRecorder(trace.RecorderConfig{Dir: dir})
+	require.NoError(t, err)
+	svc := new(double.Publisher)
+	conn := newNATS(t)
+	record := func(c *Config) { c.Push.Observer = recorder.Observer() }
+	a := join(t, conn, "a", svc, record)
+	b := join(t, conn, "b", svc, record)
+	for _, n := range []*Node{a, b} {
+		require.Eventually(t, func() bool { return n.Ready() == nil }, time.Minute, time.Millisecond)
+	}
+	line := func(id, joined string) push.RoomMessage {
+		st := message(id).Stanza
+		st.From = "verona@rooms.example.net/romeo"
+		st.Type = push.MessageGroupchat
+		st.Info = &push.ChatInfo{Nick: "juliet", Public: push.FactNo}
+		return push.RoomMessage{Account: juliet, Joined: []string{joined}, Stanza: st}
+	}
+	logIn(t, a)
+	handle(t, a, line("1", "s1"))
+	handle(t, b, line("1", "laptop"))
+	handle(t, b, line("2", "laptop")) // the phone has left the room
+	awaitSent(t, svc, 1)
+	handle(t, a, push.HibernationStart{Session: session("s1")})
+	queued := push.StanzaQueued{Session: session("s1"), Stanza: message("3").Stanza}
+	queued.Stanza.Archived = true
+	handle(t, a, queued)
+	handle(t, b, message("3"))
+	awaitSent(t, svc, 2)
+	require.NoError(t, recorder.Close())
+
+	names, err := filepath.Glob(filepath.Join(dir, "push-*"))
+	require.NoError(t, err)
+	require.Len(t, names, 1)
+	recording, err := os.ReadFile(names[0])
+	require.NoError(t, err)
+	assert.Contains(t, string(recording), push.ReasonAwaitingNode.String())
+	assert.NotContains(t, string(recording), `"`+push.ReasonVeto.String()+`"`)
 	replay := trace.NewReplay(func(l *trace.Line) {
 		assert.NotEqual(t, "difference", l.Kind, l.Text)
 	})

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // someState returns a State with n accounts. Each has one phone, which is
@@ -108,13 +109,14 @@ func BenchmarkFold(b *testing.B) {
 	}
 }
 
-// An ownerBench measures how many events an owner decides in a second, with the
-// time to decode them. Each of 1,000 accounts has a phone on node b, and a
-// laptop on node a.
+// An ownerBench measures how many events an owner decides in a second of
+// processor time, with the time to decode them. Each of 1,000 accounts has a
+// phone on node b, and a laptop on node a.
 type ownerBench struct {
 	*State
 	b      *testing.B
 	events int
+	took   time.Duration
 }
 
 const benchAccounts = 1000
@@ -144,6 +146,7 @@ func (o *ownerBench) forAll(by Origin, event func(account string) push.Event) {
 	}
 	data := AppendBatch(nil, Version, by, o.Seq+1, nil, benchAccounts, raw)
 	o.b.StartTimer()
+	began := testenv.ProcessorTime(o.b)
 	batch, err := ReadBatch(data)
 	require.NoError(o.b, err)
 	var out Out
@@ -154,16 +157,18 @@ func (o *ownerBench) forAll(by Origin, event func(account string) push.Event) {
 		o.End(ref, push.Reply{}, now, new(Out))
 	}
 	o.events += benchAccounts
+	o.took += testenv.ProcessorTime(o.b) - began
 }
 
 // run calls round with a new ID in each iteration.
 func (o *ownerBench) run(round func(id string)) {
 	o.events = 0
+	o.took = 0
 	o.b.ReportAllocs()
 	for i := 0; o.b.Loop(); i++ {
 		round(fmt.Sprintf("b2f0c7d4-7f5e-4d6e-9a45-%012d", i))
 	}
-	o.b.ReportMetric(float64(o.events)/o.b.Elapsed().Seconds(), "events/s")
+	o.b.ReportMetric(float64(o.events)/o.took.Seconds(), "events/s")
 }
 
 // BenchmarkOwnerOfRoom has a private group, whose lines both nodes report.

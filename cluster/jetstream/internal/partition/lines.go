@@ -34,6 +34,7 @@ func (s *State) combineLine(a *account, d *Decided, line push.RoomMessage, out *
 	}
 	key := keyOf(st)
 	r := s.mergeReports(a, key, &line)
+	a.infos.forget(key)
 	a.infos.remember(key, r, s.now)
 	d.Event = line
 	s.endWaits(a, out, func(w *wait) bool { return w.isCopy(key) })
@@ -130,11 +131,10 @@ func (s *State) decideLineAgain(a *account, w wait, mayWait bool, out *Out) {
 		check.joined = g.Report.Joined
 	}
 	st.Automatic = true // the line may be her own, and must not read later ones
-	d := w.decided(s.now)
+	d := w.addDecided(s.now, out)
 	d.Event = check.wait.Message.event()
 	// See decideAgain for the devices with a hibernated session.
-	check.decide(&d, push.Facts{Elsewhere: a.hibernated(s.now)}, out)
-	out.Decided = append(out.Decided, d)
+	check.decide(d, push.Facts{Elsewhere: a.hibernated(s.now)}, out)
 }
 
 // A lineCheck makes one Decision on a line.

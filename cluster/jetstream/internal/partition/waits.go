@@ -125,6 +125,9 @@ func (s *State) noteMessage(a *account, st *push.Stanza, out *Out) {
 		return
 	}
 	key := keyOf(st)
+	if hasChosenID(st) || st.Content == push.ContentSubscription {
+		a.infos.forget(key) // an earlier stanza can have the same key
+	}
 	a.infos.remember(key, report{Info: st.Info}, s.now)
 	s.endWaits(a, out, func(w *wait) bool { return w.isCopy(key) })
 }
@@ -257,7 +260,7 @@ func (a *account) takeWait(selects func(*wait) bool) (wait, bool) {
 
 // decideCopy makes the Decision on a copy that has waited.
 func (s *State) decideCopy(a *account, w wait, out *Out) {
-	d := w.decided(s.now)
+	d := w.addDecided(s.now, out)
 	id := push.SessionID{Account: a.name, ID: w.Session}
 	st := *w.stanza()
 	a.infos.inherit(&st)
@@ -265,11 +268,12 @@ func (s *State) decideCopy(a *account, w wait, out *Out) {
 	if w.AckDelayed {
 		d.Event = push.AckDelayed{Session: id, Stanzas: []push.Stanza{st}}
 	}
-	s.handle(a, &d, out)
-	out.Decided = append(out.Decided, d)
+	s.handle(a, d, out)
 }
 
-// decided returns a Decided for the event of w, without that event.
-func (w *wait) decided(now time.Time) Decided {
-	return Decided{Number: w.Message.Number, At: now, Origin: w.Origin, vetoes: w.Message.Vetoes}
+// addDecided adds a Decided for w to out, and returns it. It has no event yet.
+func (w *wait) addDecided(now time.Time, out *Out) *Decided {
+	d := Decided{Number: w.Message.Number, At: now, Origin: w.Origin, vetoes: w.Message.Vetoes}
+	out.Decided = append(out.Decided, d)
+	return &out.Decided[len(out.Decided)-1]
 }

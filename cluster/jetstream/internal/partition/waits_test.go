@@ -220,6 +220,16 @@ func TestCopyOfUnarchivedMessage(t *testing.T) {
 	}
 }
 
+// A bot gives all its messages the same attribute id.
+func TestRepeatedIDOutlastsNoMute(t *testing.T) {
+	s := newSleepingStory(t)
+	first, second := mutedMessage("m"), fromRomeo("m")
+	first.Stanza.ID = parts.ChosenIDPrefix + "1"
+	second.Stanza.ID = parts.ChosenIDPrefix + "2"
+	s.happens(nodeA, first, second, mutedMessage("other"), queued(second.Stanza))
+	assert.Equal(t, 1, s.alerts(0))
+}
+
 func TestRequestOfStranger(t *testing.T) {
 	st, err := push.ParseStanza("", []byte(`<presence from="paris@example.net" type="subscribe"/>`))
 	require.NoError(t, err)
