@@ -61,6 +61,9 @@ func abandon(e *push.Engine) {
 
 // BenchmarkLogins starts an Engine, at which 10,000 phones log in and repeat
 // their request to enable push.
+//
+// With -benchtime 12x and SQLite, 10,000 phones take 0.33 s of processor time
+// on a busy machine.
 func BenchmarkLogins(b *testing.B) {
 	const n = 10_000
 	withPhones(b, n, func(b *testing.B, d database) {
@@ -84,6 +87,8 @@ func BenchmarkLogins(b *testing.B) {
 
 // BenchmarkStartWithKept starts an Engine that restores 20,000 accounts, each
 // with an unsent alert.
+//
+// With -benchtime 12x and SQLite, 20,000 accounts take 536,000 allocations.
 func BenchmarkStartWithKept(b *testing.B) {
 	const n = 20_000
 	withPhones(b, n, func(b *testing.B, d database) {

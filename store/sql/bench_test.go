@@ -167,6 +167,22 @@ func latencies(b *testing.B, goroutines int, call func(i int) error) {
 	b.ReportMetric(float64(b.N)/took.Seconds(), "calls/s")
 }
 
+// BenchmarkStore measures the methods of a Store. Each account has one
+// registration with a 16-byte secret, and each commit survives a power failure.
+//
+//	export PUSH_BENCH_REGISTRATIONS=100000
+//	go test -run '^$' -bench Store/database=sqlite -benchtime 20000x -timeout 60m
+//	go test -run '^$' -bench Store/database=postgres -benchtime 5000x -timeout 60m
+//
+// These are the results for SQLite. The rates are those of 64 goroutines.
+//
+//	List                      p50 98 µs; for an unknown account 31 µs
+//	Enable without a change   p50 89 µs, no write; 36,700 a second
+//	Enable with a change      p50 0.58 ms; 5,400 a second
+//	Update                    10,900 a second
+//	on disk, with the index   337 bytes for each registration
+//
+// With a PostgreSQL server beside it, the Store makes 4,500 updates a second.
 func BenchmarkStore(b *testing.B) {
 	benchmarkDatabases(b, func(b *testing.B, d database, n int) {
 		b.Run("call=open", func(b *testing.B) {
@@ -252,7 +268,8 @@ func BenchmarkStore(b *testing.B) {
 }
 
 // BenchmarkCrowd enables registrations of new accounts from 64 goroutines. The
-// table is empty at first.
+// table is empty at first. With -benchtime 20000x, SQLite takes 13,400 a
+// second, and PostgreSQL 4,900.
 func BenchmarkCrowd(b *testing.B) {
 	for name, d := range map[string]database{"sqlite": newSQLite(b), "postgres": newPostgres(b)} {
 		b.Run("database="+name, func(b *testing.B) {
@@ -273,6 +290,9 @@ func BenchmarkCrowd(b *testing.B) {
 
 // BenchmarkHolders looks up random device tokens. It also reports the time and
 // the space that the index has taken.
+//
+// With -benchtime 3s and a million registrations, p99 is 80 µs in SQLite and
+// 120 µs in PostgreSQL, on an AMD EPYC. The index has 64 MB and 81 MB.
 func BenchmarkHolders(b *testing.B) {
 	benchmarkDatabases(b, func(b *testing.B, d database, n int) {
 		size := bytesOnDisk(b, d)

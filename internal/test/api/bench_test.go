@@ -571,6 +571,8 @@ func BenchmarkServices(b *testing.B) {
 }
 
 // BenchmarkMemory measures the memory for idle accounts and sessions.
+// With -benchtime 1x, an idle account without a session takes none in the
+// Engine. With one device, it takes 517 bytes in a MemoryStore.
 func BenchmarkMemory(b *testing.B) {
 	ctx := context.Background()
 	do := func(b *testing.B, e *Engine, evs ...Event) {

@@ -71,6 +71,9 @@ func leastTime(t *testing.T, call func()) time.Duration {
 	return slices.Min(times)
 }
 
+// BenchmarkShapes measures stanzas of 256 kB. With -cpu 1, the most expensive
+// one takes 310 ms to parse, because it has hundreds of addresses with unusual
+// letters. Another one takes 100 ms to shorten for Push 2.0.
 func BenchmarkShapes(b *testing.B) {
 	for name, r := range readers {
 		b.Run(name, r.Benchmark)

@@ -531,6 +531,16 @@ func FuzzImport(f *testing.F) {
 // a backup and restores it. For each step it reports the seconds that have
 // passed, and the processor time of the command. It also reports the memory
 // that the process has taken from the system.
+//
+// With -benchtime 1000000x -timeout 60m, it needs 250 MB. PostgreSQL has a
+// statement_timeout of 30 seconds. These are the command's seconds of processor
+// time, without those of PostgreSQL's server:
+//
+//	               SQLite   PostgreSQL
+//	import -write      63          119
+//	the same again     76          129
+//	backup             19           14
+//	restore            15           13
 func BenchmarkBulk(b *testing.B) {
 	b.Run("sqlite", func(b *testing.B) { benchmarkBulk(b, "push.db") })
 	b.Run("postgres", func(b *testing.B) {
