@@ -22,6 +22,13 @@ func (q *serviceQueue) expectPings(now time.Time) {
 	q.keepUntil = max(q.keepUntil, q.expectsPingsUntil)
 }
 
+// WantsPing implements feedback.Listener.
+func (a *attempt) WantsPing() bool {
+	a.d.mu.Lock()
+	defer a.d.mu.Unlock()
+	return a.queue.WantsPing(a.Publish, a.d.now())
+}
+
 // AnswersPings implements feedback.Listener.
 func (a *attempt) AnswersPings() bool {
 	a.d.mu.Lock()

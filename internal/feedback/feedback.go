@@ -8,6 +8,8 @@ import "context"
 // A Listener follows one publish. Its methods do not block, and can be called
 // from any goroutine, even after the publish.
 type Listener interface {
+	// WantsPing reports whether a ping should follow a publish of Push 2.0.
+	WantsPing() bool
 	// AnswersPings reports whether the push service has lately answered a ping.
 	// A publish of Push 2.0 then counts as lost until its ping is answered.
 	AnswersPings() bool

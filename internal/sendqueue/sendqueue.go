@@ -99,6 +99,8 @@ type Queue struct {
 	// backlogEnd is when a weak service would be done with the silent publishes
 	// that have arrived.
 	backlogEnd time.Time
+	// overloadEnd is in the future if the service has just refused one.
+	overloadEnd time.Time
 }
 
 // NewQueue returns a Queue for a Gate that has not been used. If adapts is set,
@@ -388,7 +390,7 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 		q.endLoan(p)
 	}
 	if p.IsSilent && r == Refused {
-		q.pauseEarlyEnds(now)
+		q.noteOverload(now)
 	}
 	if p.slot == noSlot {
 		return false

@@ -31,9 +31,18 @@ func (q *Queue) Arrive(p *Publish, stanzas int, now time.Time) (freeAt time.Time
 	return q.backlogEnd.Add(-maxBacklog), q.adapts && p.slot != noSlot
 }
 
-// pauseEarlyEnds is called if the service has refused a silent publish.
-func (q *Queue) pauseEarlyEnds(now time.Time) {
-	q.extendBacklog(now.Add(maxBacklog + overloadPause))
+// WantsPing reports whether a ping should follow a silent publish. Pings double
+// the stanzas. So while the service is overloaded, a crowd goes without them,
+// and so do the publishes that the service has refused.
+func (q *Queue) WantsPing(p *Publish, now time.Time) bool {
+	addsToLoad := p.inCrowd && p.Lane != Ignored || p.Lane == Retry
+	return !addsToLoad || !now.Before(q.overloadEnd)
+}
+
+// noteOverload is called if the service has refused a silent publish.
+func (q *Queue) noteOverload(now time.Time) {
+	q.overloadEnd = now.Add(overloadPause)
+	q.extendBacklog(q.overloadEnd.Add(maxBacklog))
 }
 
 // extendBacklog lets the backlog last at least until the given time.

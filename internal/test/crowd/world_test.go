@@ -51,7 +51,8 @@ type world struct {
 	busyUntil      time.Time // the service's queue is empty from then on
 	quotaAt        time.Time // the quota is used up until then
 	tries, refused int       // publishes
-	open, mostOpen int       // stanzas whose replies are on their way
+	pings          int
+	open, mostOpen int // stanzas whose replies are on their way
 }
 
 // A fault is what goes wrong with a stanza.
@@ -94,6 +95,7 @@ func (w *world) send(_ context.Context, to string, stanza []byte) error {
 	if isPublish {
 		w.tries++
 	} else {
+		w.pings++
 		phone = -1
 	}
 	var f fault
