@@ -45,6 +45,25 @@ func testDriver(t *testing.T, create func(*testing.T) database) {
 		pushtest.Keeper(t, func(*testing.T) push.Keeper { return s })
 	})
 	t.Run("administration", func(t *testing.T) { testAdministration(t, create(t), create(t)) })
+	t.Run("leases", func(t *testing.T) { testLeases(t, create(t).open(t, sqlstore.Keyring{})) })
+}
+
+func testLeases(t *testing.T, s *sqlstore.Store) {
+	ctx := t.Context()
+	renew := func(l push.Lease) push.LeaseStatus {
+		status, err := l.Renew(ctx)
+		require.NoError(t, err)
+		return status
+	}
+	old, next := s.Lease("example.com"), s.Lease("example.com")
+	assert.Equal(t, []int{0}, renew(old).Shelves)
+	assert.Equal(t, []int{1}, renew(next).Shelves)
+	assert.Equal(t, renew(old).Seed, renew(next).Seed)
+	require.NoError(t, old.End(ctx))
+	assert.Equal(t, []int{0, 1}, renew(next).Shelves)
+	require.NoError(t, next.Vacate(ctx, 0))
+	assert.Equal(t, []int{1}, renew(next).Shelves)
+	require.NoError(t, next.End(ctx))
 }
 
 func testAdministration(t *testing.T, d, other database) {
