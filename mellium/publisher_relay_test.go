@@ -86,5 +86,6 @@ func publishAcross(t *testing.T, n *push.Notification, replies string) (push.Rep
 	fmt.Fprintf(in, replies, publish.ID)
 	err := <-ended
 	time.Sleep(time.Second) // until the Publisher's goroutines have ended
+	synctest.Wait()
 	return push.ReplyOf(err), handled
 }
