@@ -355,6 +355,50 @@ func TestHowOftenRegistrationsAreRead(t *testing.T) {
 	})
 }
 
+// earlyReader is a Store that asks the Engine to read again after three seconds.
+type earlyReader struct{ Store }
+
+func (earlyReader) RereadAfter() time.Duration { return 3 * time.Second }
+
+func (r earlyReader) Unwrap() Store { return r.Store }
+
+// The Store asks for early reads, and then hangs. If only a write hangs, the
+// read waits behind it.
+func TestEarlyReadHardlyDelays(t *testing.T) {
+	for _, method := range []string{"Keep", "List"} {
+		synctest.Test(t, func(t *testing.T) {
+			svc := double.Publisher{Reply: func(context.Context, *Notification) error {
+				time.Sleep(time.Second) // so that the notification is stored
+				return nil
+			}}
+			var hangs atomic.Bool
+			hang := double.Slow(time.Minute, method)
+			store := double.NewStore(func(ctx context.Context, called, account string) error {
+				if !hangs.Load() {
+					return nil
+				}
+				return hang(ctx, called, account)
+			})
+			keep(t, store, juliet, phone)
+			e := newEngine(t, Config{
+				Publisher: &svc, Store: earlyReader{store.Full()}, Keep: KeepAll, Policy: undelayed,
+			})
+			handle(t, e, offline("first"))
+			hangs.Store(true)
+			for _, id := range []string{"m1", "m2", "m3"} {
+				pass(4 * time.Second)
+				svc.Take()
+				handle(t, e, offline(id))
+				pass(201 * time.Millisecond)
+				assert.Len(t, svc.Take(), 1, "%s hangs, %s", method, id)
+			}
+			hangs.Store(false)
+			pass(2 * time.Minute)
+			closeAtOnce(t, e)
+		})
+	}
+}
+
 // Three notifications have lent their slot during a hook. The first one gets no
 // reply. The others must stop waiting if their account is removed meanwhile, or
 // if the service counts as broken.
