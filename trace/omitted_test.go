@@ -43,5 +43,18 @@ func TestRecorderCountsOmittedEvents(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 1, strings.Count(string(data), `"session-open"`))
 		assert.Equal(t, uint64(events-1), rec.Stats().Dropped)
+		assert.Equal(t, events-1, missingIn(t, files.joined()))
 	})
+}
+
+// missingIn returns the number of lines that a recording lacks.
+func missingIn(t *testing.T, recording io.Reader) int {
+	r := trace.NewReader(recording)
+	for {
+		if _, err := r.Next(); err != nil {
+			require.ErrorIs(t, err, io.EOF)
+			middle, end := r.Missing()
+			return middle + end
+		}
+	}
 }

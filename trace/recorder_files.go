@@ -43,6 +43,9 @@ type fileWriter struct {
 	// retryWait is the time between attempts. It doubles with each attempt.
 	retryWait time.Duration
 	lostLines uint64 // number of lines lost since the failure
+
+	// notedDrops is the part of RecorderStats.Dropped that files have counted.
+	notedDrops uint64
 }
 
 // writeFiles writes the files of r until r is closed.
@@ -66,6 +69,7 @@ func writeFiles(r *Recorder) {
 		for i := range batch {
 			f.writeEntry(&batch[i])
 		}
+		f.noteDrops()
 		clear(batch)
 		spare = batch[:0]
 		if closed {
@@ -156,6 +160,19 @@ func (f *fileWriter) writePolicy(e *entry) {
 	}
 	f.current.engine = e.engine
 	f.writeLine(withTime(f.lastLine(), f.current.lastTime))
+	f.current.lines = 0
+}
+
+// noteDrops writes a config line if lines were dropped since its last one. That
+// line counts them too, so that a Reader reports them as missing.
+func (f *fileWriter) noteDrops() {
+	dropped := f.recorder.Stats().Dropped
+	if f.current.file == nil || dropped == f.notedDrops {
+		return
+	}
+	f.current.lines += int64(dropped - f.notedDrops)
+	f.notedDrops = dropped
+	f.writeLine(f.lastLine())
 	f.current.lines = 0
 }
 
