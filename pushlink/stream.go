@@ -238,6 +238,8 @@ func (s *stream) readTag() (xml.Token, error) {
 // share.
 func (s *stream) trust() { s.framer.skips = true }
 
+func (s *stream) isTrusted() bool { return s.framer.skips }
+
 // read reads the next element. It returns a stream error of the other server as
 // an error, and the end of the stream as io.EOF. Each error ends the stream.
 func (s *stream) read() (element, error) {
@@ -262,6 +264,9 @@ func (s *stream) readElement() (element, error) {
 	case err != nil:
 		return element{}, err
 	case e.is(nsStream, "error"):
+		if s.isTrusted() {
+			e.text = "" // it can quote a publish, with the secrets of any account
+		}
 		return element{}, e.asError()
 	case s.framer.tooBig:
 		return standIn(e), nil

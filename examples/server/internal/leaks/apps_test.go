@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/xml"
 	"fmt"
 	"io"
 	"net"
@@ -27,7 +26,7 @@ import (
 	"github.com/xmpp-push/push/webpush"
 )
 
-// This file contains an app for each Publisher, and stand-ins for their push
+// This file contains the apps, their Publishers, and stand-ins for their push
 // services. Nothing here opens a socket.
 
 // An app is a kind of client.
@@ -37,7 +36,7 @@ type app struct {
 	service string
 	hasKeys bool // its publishes are encrypted
 
-	isBrowser, isOwn, isApple bool
+	isBrowser, isOwn, isApple, usesMellium bool
 }
 
 const enableStart = `<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="` +
@@ -48,6 +47,7 @@ var browser = device.New()
 
 var apps = []*app{
 	{name: "XEP-0357", enable: enableStart + `</enable>`},
+	{name: "mellium", enable: enableStart + `</enable>`, usesMellium: true},
 	{name: "Tigase", hasKeys: true, enable: enableStart +
 		`<encrypt xmlns="tigase:push:encrypt:0" alg="aes-128-gcm">MDEyMzQ1Njc4OWFiY2RlZg==` +
 		`</encrypt></enable>`},
@@ -69,8 +69,21 @@ func (a *app) nameInLog() string {
 // services stands for all push services. They accept each request until they
 // fail. Then their errors quote the request.
 type services struct {
-	requests double.Log
-	fail     atomic.Bool
+	requests  double.Log
+	errors    double.Log // that the Publishers have returned
+	fail      atomic.Bool
+	endStream atomic.Bool // an XML stream fails as a whole
+}
+
+// notingErrors returns a Publisher that calls p, and notes its errors.
+func (s *services) notingErrors(p push.Publisher) push.Publisher {
+	return push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
+		err := p.Publish(ctx, n)
+		if err != nil {
+			fmt.Fprintln(&s.errors, err)
+		}
+		return err
+	})
 }
 
 // start starts a Host that can notify the app. It sets only what that requires.
@@ -78,7 +91,7 @@ type services struct {
 func (s *services) start(t *testing.T, a *app, cfg push.Config) (
 	host *pushhost.Host, engine *push.Engine, register func()) {
 	if !a.isOwn {
-		cfg.Publisher = s.webPublisher(t)
+		cfg.Publisher = s.publisherFor(t, a)
 		host, engine, err := pushhost.New(cfg, push.New)
 		require.NoError(t, err)
 		return host, engine, func() {}
@@ -103,8 +116,26 @@ func (s *services) start(t *testing.T, a *app, cfg push.Config) (
 	}
 }
 
-// router returns the Publisher for XMPP. It also notes the tokens that the
-// Publisher of package mellium would write.
+// publisherFor returns the Publisher for an app that enables push over XMPP.
+func (s *services) publisherFor(t *testing.T, a *app) push.Publisher {
+	if a.usesMellium {
+		return s.notingErrors(s.melliumPublisher(t))
+	}
+	web := s.webPublisher(t)
+	return parsingPublisher{s.notingErrors(web), web}
+}
+
+// A parsingPublisher lets package webpush read the requests of clients.
+type parsingPublisher struct {
+	push.Publisher
+	web *webpush.Publisher
+}
+
+func (p parsingPublisher) ParseRequest(id push.SessionID, data []byte) (*push.Request, error) {
+	return p.web.ParseRequest(id, data)
+}
+
+// router returns the Publisher for a server that routes stanzas itself.
 func (s *services) router() push.Publisher {
 	r := &push.Router{Host: "example.com"}
 	r.Send = func(_ context.Context, to string, iq []byte) error {
@@ -120,12 +151,7 @@ func (s *services) router() push.Publisher {
 		r.Reply(to, st.MessageID, reply)
 		return nil
 	}
-	return push.PublisherFunc(func(ctx context.Context, n *push.Notification) error {
-		if err := xml.NewEncoder(&s.requests).Encode(n); err != nil {
-			return err
-		}
-		return r.Publish(ctx, n)
-	})
+	return r
 }
 
 // quote returns the text of an error with the token and the secret of a request.
@@ -140,7 +166,7 @@ func quote(request []byte) string {
 }
 
 // webPublisher returns the Publisher for browsers, in front of the router.
-func (s *services) webPublisher(t *testing.T) push.Publisher {
+func (s *services) webPublisher(t *testing.T) *webpush.Publisher {
 	key, err := webpush.GenerateKey()
 	require.NoError(t, err)
 	certificate := double.Certificate("web.example.net")

@@ -97,9 +97,15 @@ func TestDefaultsLeakNothing(t *testing.T) {
 			}
 		})
 	}
-	// NATS needs real time, so its traces differ in each run.
-	var clusters [3]places
+	// Sockets and NATS need real time, so their traces differ in each run.
 	var runs sync.WaitGroup
+	runs.Go(func() {
+		t.Run("pushlink", func(t *testing.T) {
+			want := map[string]string{inRequests: "token secret", inLog: "", inErrors: ""}
+			assert.Equal(t, want, playOverLink(t).planted())
+		})
+	})
+	var clusters [3]places
 	for i, code := range []string{code, twins[0], other} {
 		runs.Go(func() {
 			t.Run("cluster", func(t *testing.T) { clusters[i] = playInCluster(t, code) })

@@ -142,6 +142,7 @@ func play(t *testing.T, a *app, code string, earlier *push.MemoryStore) (
 			got[inKeeper] = append(got[inKeeper], kept.State...)
 		}
 		got[inRequests] = []byte(vendors.requests.String())
+		got[inErrors] = append(got[inErrors], vendors.errors.String()...)
 		got[inLog] = []byte(log.String())
 		got[inRecording] = []byte(recording.String())
 		time.Sleep(2 * time.Hour) // until the timers of ownapp have ended
