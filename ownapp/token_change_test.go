@@ -104,3 +104,30 @@ func TestNewTokenGetsWaitingAlertBesideOtherKinds(t *testing.T) {
 		w.expect(time.Hour, "new text romeo@example.net")
 	})
 }
+
+// The dead tokens of earlier installations fill the account. A device that is
+// disabled for another cause may still exist, and must stay.
+func TestNewTokenAtLimitReplacesDeadToken(t *testing.T) {
+	for cause, isDead := range map[string]bool{"item-not-found": true, "forbidden": false} {
+		inWorld(t, func(t *testing.T, w *world) {
+			for i := range 4 {
+				r := push.Registration{
+					Account: juliet, Key: push.Key{Service: serviceFCM, Node: fmt.Sprint("other", i)},
+					Health: push.Health{Disabled: time.Now(), Cause: cause},
+				}
+				_, err := w.store.Enable(t.Context(), r, 0)
+				require.NoError(t, err)
+			}
+			w.registerTablet("old")
+			w.answerNext(busy("30"))
+			w.receive(romeo, textHi)
+			w.expect(5 * time.Second)
+			w.registerTablet("new")
+			if isDead {
+				w.expect(time.Hour, "new text romeo@example.net")
+			} else {
+				assert.Len(t, w.tokensOf(juliet), 5)
+			}
+		})
+	}
+}
