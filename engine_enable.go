@@ -152,8 +152,17 @@ func (j *enableJob) apply(e *Engine, en *entry, err error) {
 	var d Decision
 	e.applyInBackground(en, j.ev, new(Facts), &d) // with the Store's key
 	en.noteStored(j.registration)
+	if j.ev.needsExactTime() && j.isRepeat(en.policy.MaxRegistrations) {
+		e.queueUpdate(en, j.registration.Key, Update{LoggedIn: j.registration.Enabled})
+	}
 	e.removeAgain(en) // for the removals that came after the request
 	j.caller.answer(&d, nil)
+}
+
+// isRepeat reports whether the Store was free to write nothing for j.
+func (j *enableJob) isRepeat(limit int) bool {
+	_, write, _ := Enroll(j.before, j.registration, limit)
+	return !write
 }
 
 // resetHealth is called when the Store has enabled the registration with key k.

@@ -221,9 +221,6 @@ func (p *publisher) postAPNs(
 // deviceError translates an answer for the token of n's device. With the status
 // 410, APNs says since when the token is dead. That does not hold if the app has
 // registered the token later [responses].
-//
-// Limit: An equal request within push.RenewAfter does not change n.Enabled. The
-// device is then disabled until the app's next request.
 func deviceError(n *push.Notification, status int, body []byte) error {
 	var answer struct{ Timestamp int64 }
 	_ = json.Unmarshal(body, &answer) // the answer of a proxy has no time
