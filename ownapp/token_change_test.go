@@ -112,8 +112,9 @@ func TestNewTokenAtLimitReplacesDeadToken(t *testing.T) {
 		inWorld(t, func(t *testing.T, w *world) {
 			for i := range 4 {
 				r := push.Registration{
-					Account: juliet, Key: push.Key{Service: serviceFCM, Node: fmt.Sprint("other", i)},
-					Health: push.Health{Disabled: time.Now(), Cause: cause},
+					Account: juliet,
+					Key:     push.Key{Service: serviceFCM, Node: fmt.Sprint("other", i)},
+					Health:  push.Health{Disabled: time.Now(), Cause: cause},
 				}
 				_, err := w.store.Enable(t.Context(), r, 0)
 				require.NoError(t, err)

@@ -132,8 +132,9 @@ func (s *services) serveLink(conn net.Conn, home net.Addr, config *tls.Config) {
 	defer back.Close()
 	const dialback = `<db:result from="push.example.net" to="example.com"`
 	fmt.Fprint(back, streamHeader, dialback, `>key</db:result>`)
-	fmt.Fprint(conn, streamHeader, `<stream:features><dialback xmlns="urn:xmpp:features:dialback"/>`,
-		`</stream:features>`, dialback, ` type="valid"/>`)
+	const features = `<stream:features><dialback xmlns="urn:xmpp:features:dialback"/>` +
+		`</stream:features>`
+	fmt.Fprint(conn, streamHeader, features, dialback, ` type="valid"/>`)
 	in := xml.NewDecoder(conn)
 	for { // until the end of the Link's db:result
 		token, err := in.Token()
