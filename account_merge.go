@@ -142,6 +142,7 @@ func (a *Account) answerIn(ev Event, now time.Time) (_ answer, ok bool) {
 		if _, reads := st.marksRead(); isOwn && reads && !st.History {
 			return answer{copyEvent(ev, withoutXML), now}, true
 		}
+	default: // no other event is an answer
 	}
 	return answer{}, false
 }
@@ -160,5 +161,6 @@ func (a *Account) repeatAnswer(an answer, now time.Time, eff *Effects) {
 		a.handleDisplayed(ev, now, eff)
 	case ArchiveAdded:
 		a.handleOwn(&ev.Stanza, signPlace{source: signQueued, arrival: toSeconds(an.at)}, now, eff)
+	default: // answerIn returns no other event
 	}
 }
