@@ -5,6 +5,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/addr"
 	parts "github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
@@ -58,6 +59,11 @@ func (s *State) mergeReports(a *account, key uint64, line *push.RoomMessage) rep
 	if g != nil && (!hasChosenID(st) || s.now.Sub(g.At) < timing.OtherReport) {
 		if !mayMentionOthers(st, g.Report.Info) {
 			joined = slices.Clip(g.Report.Joined)
+		}
+		// The user's own line reads the room. It must do so only once, and not
+		// after an answer that another node has already reported.
+		if hasNick(g.Report.Info, addr.Resource(st.From)) || !a.infos.isLatest(key) {
+			st.Automatic = true
 		}
 		g.Report.addTo(st)
 	}

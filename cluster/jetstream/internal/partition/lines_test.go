@@ -175,6 +175,58 @@ func TestLineFromNodeWithoutClient(t *testing.T) {
 	}
 }
 
+// Juliet writes on her laptop, and a bot answers at once. Each node reports both
+// lines together.
+func TestOwnLineReadsNoAnswer(t *testing.T) {
+	laptop := push.SessionID{Account: julietsPhone.Account, ID: "laptop"}
+	lines := func(client, nick string) []push.Event {
+		own := lineReport{client: client, nick: nick, author: "juliet", id: "1", payload: body("!time")}
+		answer := lineReport{client: client, nick: nick, author: "bot", id: "2", payload: body("juliet: 9")}
+		return []push.Event{own.event(t), answer.event(t)}
+	}
+	for name, c := range map[string]struct {
+		isLoggedOut bool
+		onNodeB     []push.Event
+		alerts      int
+	}{
+		"copies to the bare JID": {true, lines("", ""), 1},
+		"a desktop in the room":  {true, lines("desktop", "juliet"), 1},
+		"the phone outside":      {false, lines("", ""), 1},
+		"the phone in the room":  {false, lines("phone", "juliet"), 0},
+	} {
+		for _, isLaptopFirst := range []bool{false, true} {
+			s := newStory(t)
+			s.happens(nodeA, push.SessionRestored{Session: laptop, InRoom: push.FactYes})
+			if c.isLoggedOut {
+				s.happens(nodeB, push.SessionClose{Session: julietsPhone})
+			}
+			if isLaptopFirst {
+				s.happens(nodeA, lines("laptop", "juliet")...)
+			}
+			s.happens(nodeB, c.onNodeB...)
+			if !isLaptopFirst {
+				s.happens(nodeA, lines("laptop", "juliet")...)
+			}
+			assert.Equal(t, c.alerts, s.alerts(time.Minute), "%s, %v", name, isLaptopFirst)
+		}
+	}
+}
+
+// Only the laptop's node can know that the line is her own.
+func TestOwnLineReadsRoom(t *testing.T) {
+	s := newStory(t)
+	laptop := push.SessionID{Account: julietsPhone.Account, ID: "laptop"}
+	s.happens(nodeB, push.SessionClose{Session: julietsPhone})
+	s.happens(nodeA, push.SessionRestored{Session: laptop, InRoom: push.FactYes})
+	s.happens(nodeA, lineOn(t, "laptop", "1", "juliet: lunch?"))
+	own := lineReport{author: "juliet", id: "2", payload: body("Yes")}
+	s.happens(nodeB, own.event(t))
+	own.client = "laptop"
+	own.nick = "juliet"
+	s.happens(nodeA, own.event(t))
+	assert.Zero(t, s.alerts(time.Minute))
+}
+
 func TestSleepingPhoneOutsideRoomsRingsAtOnce(t *testing.T) {
 	s := newSleepingStory(t)
 	s.happens(nodeA, lineOn(t, "laptop", "m", "juliet!"))

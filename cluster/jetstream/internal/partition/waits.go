@@ -88,45 +88,47 @@ func (s *State) combine(a *account, d *Decided, out *Out) {
 		if hasOwnInfo(&ev.Stanza) || ev.Stanza.Content == push.ContentSubscription {
 			s.noteMessage(a, &ev.Stanza, out)
 		}
-		a.inherit(d)
+		a.inherit(d, s.now)
 	case push.StanzaQueued:
 		if a.mayOvertake(&ev.Stanza) {
 			s.awaitMessage(a, d, &ev.Stanza, out)
 			return
 		}
-		a.inherit(d)
+		a.inherit(d, s.now)
 	case push.AckDelayed:
 		// Once a client is late, each new copy is reported at once.
 		if len(ev.Stanzas) == 1 && a.mayOvertake(&ev.Stanzas[0]) {
 			s.awaitMessage(a, d, &ev.Stanzas[0], out)
 			return
 		}
-		a.inherit(d)
+		a.inherit(d, s.now)
 	case push.HibernationStart:
-		a.inherit(d)
+		a.inherit(d, s.now)
 	}
 	s.endWaitsOfChat(a, d.Event, out)
 	s.handle(a, d, out)
 }
 
 // inherit gives the copies in the event of d what their messages had.
-func (a *account) inherit(d *Decided) {
+func (a *account) inherit(d *Decided, now time.Time) {
 	hasInfo := func(g infoGroup) bool { return g.Report.Info != nil }
 	if slices.ContainsFunc(a.infos, hasInfo) {
-		d.Event = redact.Stanzas(d.Event, a.infos.inherit)
+		d.Event = redact.Stanzas(d.Event, func(st *push.Stanza) { a.infos.inherit(st, now) })
 	}
 }
 
 // noteMessage remembers the message st, and decides the copies that have waited
 // for it.
 func (s *State) noteMessage(a *account, st *push.Stanza, out *Out) {
-	// Without a session, no copy will wait.
-	if !usesInfo(st) || len(a.locations) == 0 && !canSilence(st.Info) {
+	if !usesInfo(st) {
 		return
 	}
 	key := keyOf(st)
 	if hasChosenID(st) || st.Content == push.ContentSubscription {
 		a.infos.forget(key) // an earlier stanza can have the same key
+	}
+	if len(a.locations) == 0 && !canSilence(st.Info) { // no copy will wait
+		return
 	}
 	a.infos.remember(key, report{Info: st.Info}, s.now)
 	s.endWaits(a, out, func(w *wait) bool { return w.isCopy(key) })
@@ -143,7 +145,17 @@ func (a *account) mayOvertake(st *push.Stanza) bool {
 	if !isReported || st.NotQueued || !mayAlert(st) || hasOwnInfo(st) || isOwn(a.name, st) {
 		return false
 	}
-	return len(a.waits) < maxWaits && a.infos.find(keyOf(st)) == nil
+	if len(a.waits) >= maxWaits {
+		return false
+	}
+	g := a.infos.find(keyOf(st))
+	if g == nil {
+		return true
+	}
+	// A bot can repeat its attribute id. So g may have an earlier message, whose
+	// mute has ended. A room's line needs no such wait, because the copy's own
+	// node reports it.
+	return hasChosenID(st) && st.Type != push.MessageGroupchat && hasMute(g.Report.Info)
 }
 
 // mayAlert reports whether st is a message that the rules can let alert. A
@@ -190,20 +202,23 @@ func (s *State) endWaitsOfChat(a *account, ev push.Event, out *Out) {
 		return
 	}
 	isIn := func(w *wait, chat string) bool { return addr.Same(chat, w.stanza().Chat(a.name)) }
-	if ev, ok := ev.(push.Displayed); ok {
+	switch ev := ev.(type) {
+	case push.Displayed:
 		s.endWaits(a, out, func(w *wait) bool { return isIn(w, ev.Chat) })
-		return
+	case push.ChatChanged:
+		s.endWaits(a, out, func(w *wait) bool { return ev.Blocked && isIn(w, ev.Chat) })
+	default:
+		redact.Stanzas(ev, func(st *push.Stanza) {
+			if mayWithdraw(a.name, st) {
+				s.endWaits(a, out, func(w *wait) bool {
+					return isIn(w, st.Chat(a.name)) && w.Key != keyOf(st)
+				})
+			}
+		})
 	}
-	redact.Stanzas(ev, func(st *push.Stanza) {
-		if mayWithdraw(a.name, st) {
-			s.endWaits(a, out, func(w *wait) bool {
-				return isIn(w, st.Chat(a.name)) && w.Key != keyOf(st)
-			})
-		}
-	})
 }
 
-// mayWithdraw reports whether st is the user's own, or changes a message.
+// mayWithdraw reports whether st reads its chat, or changes a message.
 func mayWithdraw(account string, st *push.Stanza) bool {
 	switch st.Content {
 	case push.ContentRetraction, push.ContentModeration, push.ContentReactionRemoval,
@@ -211,8 +226,10 @@ func mayWithdraw(account string, st *push.Stanza) bool {
 		return true
 	case push.ContentCorrection:
 		return !st.NoStore
-	default:
+	case push.ContentDisplayed:
 		return isOwn(account, st)
+	default:
+		return isOwn(account, st) && !st.Automatic
 	}
 }
 
@@ -263,7 +280,7 @@ func (s *State) decideCopy(a *account, w wait, out *Out) {
 	d := w.addDecided(s.now, out)
 	id := push.SessionID{Account: a.name, ID: w.Session}
 	st := *w.stanza()
-	a.infos.inherit(&st)
+	a.infos.inherit(&st, s.now)
 	d.Event = push.StanzaQueued{Session: id, Stanza: st}
 	if w.AckDelayed {
 		d.Event = push.AckDelayed{Session: id, Stanzas: []push.Stanza{st}}

@@ -87,6 +87,7 @@ func TestCopyWaitsForItsMessage(t *testing.T) {
 	retraction.Stanza.Class = push.ClassPlain
 	retraction.Stanza.Content = push.ContentRetraction
 	retraction.Stanza.Details = &push.Details{Target: "m"}
+	block := push.ChatChanged{Account: account, Chat: "romeo@example.net", Blocked: true}
 	again := push.SessionID{Account: account, ID: "again"}
 	for name, c := range map[string]struct {
 		then          func(*story)
@@ -103,6 +104,7 @@ func TestCopyWaitsForItsMessage(t *testing.T) {
 		}, 0, 0},
 		"read":      {on(nodeA, push.Displayed{Account: account, Chat: "romeo@example.net"}), 0, 0},
 		"retracted": {on(nodeA, retraction), 0, 0},
+		"blocked":   {on(nodeA, block), 0, 0},
 		"resumed":   {on(nodeB, push.HibernationEnd{Session: julietsPhone}), 0, 0},
 		"closed":    {on(nodeB, push.SessionClose{Session: julietsPhone}), 1, 0},
 		"a short login": {on(nodeB, push.SessionOpen{Session: again, JID: account + "/phone"},
@@ -220,14 +222,44 @@ func TestCopyOfUnarchivedMessage(t *testing.T) {
 	}
 }
 
-// A bot gives all its messages the same attribute id.
+// A bot gives all its messages the same attribute id, and the server does not
+// archive them. Juliet has muted the bot for a day.
 func TestRepeatedIDOutlastsNoMute(t *testing.T) {
-	s := newSleepingStory(t)
 	first, second := mutedMessage("m"), fromRomeo("m")
 	first.Stanza.ID = parts.ChosenIDPrefix + "1"
+	first.NotArchived = true
 	second.Stanza.ID = parts.ChosenIDPrefix + "2"
-	s.happens(nodeA, first, second, mutedMessage("other"), queued(second.Stanza))
-	assert.Equal(t, 1, s.alerts(0))
+	second.NotArchived = true
+	late := push.AckDelayed{Session: julietsPhone, Stanzas: []push.Stanza{second.Stanza}}
+	stored := push.Offline{Account: julietsPhone.Account, Stanza: second.Stanza}
+	sleep := push.HibernationStart{Session: julietsPhone}
+	for name, events := range map[string][]push.Event{
+		"message first":  {sleep, second, mutedMessage("other"), queued(second.Stanza)},
+		"copy first":     {sleep, queued(second.Stanza), second},
+		"late client":    {late, second},
+		"stored offline": {push.SessionClose{Session: julietsPhone}, second, stored},
+	} {
+		s := newStory(t)
+		s.happens(nodeA, first)
+		s.skip(24 * time.Hour)
+		s.happens(nodeB, events...)
+		assert.Equal(t, 1, s.alerts(0), name)
+	}
+}
+
+// As on a single server, a message that the phone lacks rings if the mute has
+// ended when the connection does.
+func TestTimedMuteEnds(t *testing.T) {
+	for after, alerts := range map[time.Duration]int{time.Minute: 0, time.Hour: 1} {
+		s := newStory(t)
+		message := mutedMessage("m")
+		message.Stanza.Info.Expires = s.now.Add(time.Hour)
+		s.happens(nodeA, message)
+		s.skip(after)
+		copies := []push.Stanza{archivedCopy("m")}
+		s.happens(nodeB, push.HibernationStart{Session: julietsPhone, Stanzas: copies})
+		assert.Equal(t, alerts, s.alerts(time.Minute), after)
+	}
 }
 
 func TestRequestOfStranger(t *testing.T) {
