@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -34,6 +35,7 @@ func TestRestartsWhenReady(t *testing.T) {
 	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
 	f.start()
 	for _, p := range f.procs {
+		assert.Equal(t, partition.Version, p.writtenVersion(), "the format of a new cluster")
 		p.awaitReady()
 	}
 	l := f.load(60, 3, 5*time.Millisecond)

@@ -4,9 +4,12 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
@@ -65,10 +68,11 @@ func (n *Node) clusterVersion(ctx context.Context) (version int, rev uint64, err
 // the same format. readVersion returns ErrVersion if this program is too old to
 // join. A new cluster begins with the latest version.
 func (n *Node) readVersion(ctx context.Context) error {
-	// Each node writes its incarnation to the bucket before it joins.
-	isNew := n.snapsStream.CachedInfo().State.LastSeq == 0 &&
-		n.stream.CachedInfo().State.LastSeq == 0
 	return n.retry(ctx, "the format version of the cluster", func(ctx context.Context) error {
+		isNew, err := n.isNewCluster(ctx)
+		if err != nil {
+			return err
+		}
 		if isNew {
 			if _, err := n.storeVersion(ctx, partition.Version); err != nil {
 				return err
@@ -86,6 +90,33 @@ func (n *Node) readVersion(ctx context.Context) error {
 		return nil
 	})
 }
+
+// isNewCluster reports whether no node has joined the cluster yet. Each node
+// writes its incarnation to the bucket of snapshots before it joins.
+//
+// Only the leaders of the streams know the answer, because a server with a new
+// disk has empty copies. A wrong yes would make all nodes of an older version
+// leave.
+func (n *Node) isNewCluster(ctx context.Context) (bool, error) {
+	streams := []*jetstream.StreamInfo{n.snapsStream.CachedInfo(), n.stream.CachedInfo()}
+	if slices.ContainsFunc(streams, wasUsed) {
+		return false, nil
+	}
+	for _, s := range streams {
+		info, err := n.info(ctx, timing.AnswerLongest, s.Config.Name)
+		switch {
+		case err != nil:
+			return false, err
+		case wasUsed(info):
+			return false, nil
+		case !isFromLeader(info):
+			return false, fmt.Errorf("jetstream: the stream %s has no leader yet", s.Config.Name)
+		}
+	}
+	return true, nil
+}
+
+func wasUsed(info *jetstream.StreamInfo) bool { return info.State.LastSeq > 0 }
 
 // compareVersions chooses the format version that this node writes. When all
 // nodes can read a later version than the current one, it raises the version of
