@@ -90,6 +90,14 @@ func (p place) isBefore(other place) bool {
 	return slices.Index(places[:], p) < slices.Index(places[:], other)
 }
 
+// A crowd must not wait for as long as other notifications fill all slots. When
+// maxPassed of them have passed it in a row, only passedPerTurn further ones do
+// so before each of its turns.
+const (
+	maxPassed     = 64
+	passedPerTurn = 3
+)
+
 // lanes contains the notifications that wait. The zero value is empty.
 type lanes struct {
 	singles  [numLanes]list // each oldest first
@@ -98,6 +106,34 @@ type lanes struct {
 	counts   map[Senders]int
 	added    uint64 // the number of notifications so far
 	removed  int    // since the maps were made
+	// passed counts the notifications that have passed the crowd of each lane.
+	passed [numLanes]int
+}
+
+// inTurn returns the place that now has the turn of p. That is p, unless the
+// crowd of its lane has been passed too often. The lane's places then swap.
+func (l *lanes) inTurn(p place) place {
+	if l.passed[p.lane] >= maxPassed && l.crowds[p.lane].first != nil {
+		p.inCrowd = !p.inCrowd
+	}
+	return p
+}
+
+// countTurn records that a place has had a turn. It has only passed the crowds
+// that would go first if they were none.
+func (l *lanes) countTurn(p place) {
+	switch {
+	case !p.inCrowd:
+		for lane := Known; lane <= p.lane; lane++ {
+			if lane.isFirstTry() && l.crowds[lane].first != nil {
+				l.passed[lane]++
+			}
+		}
+	case l.passed[p.lane] >= maxPassed:
+		l.passed[p.lane] = maxPassed - passedPerTurn
+	default:
+		l.passed[p.lane] = 0
+	}
 }
 
 // at returns the notifications that wait at a place.

@@ -14,11 +14,12 @@
 // code. It then lends its slot, and gets the next free one when it is ready.
 //
 // One line of a large room causes a crowd of notifications. They wait behind
-// all others (lanes.go). While the service keeps up, a window adds slots for
-// first tries (window.go). The Gate knows nothing of those. So calls and the
-// tests of a silent service have room, however many publishes were in flight
-// when it fell silent. Publishes of Push 2.0 have no replies that could guide a
-// window, so they have a limit of their own (silent.go).
+// all others, unless those never end (lanes.go). While the service keeps up, a
+// window adds slots for first tries (window.go). The Gate knows nothing of
+// those. So calls and the tests of a silent service have room, however many
+// publishes were in flight when it fell silent. Publishes of Push 2.0 have no
+// replies that could guide a window, so they have a limit of their own
+// (silent.go).
 package sendqueue
 
 import (
@@ -138,6 +139,7 @@ func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
 	q.window.expire(now)
 	needWindow := 0
 	for _, at := range &places {
+		at = q.waiting.inTurn(at)
 		p = q.first(at)
 		if p == nil {
 			continue
@@ -334,6 +336,7 @@ func (q *Queue) take(p *Publish, s slot, now time.Time) *Publish {
 	if p.lent {
 		q.endLoan(p)
 	} else {
+		q.waiting.countTurn(p.place())
 		q.waiting.remove(p)
 	}
 	p.began = now

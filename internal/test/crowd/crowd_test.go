@@ -217,3 +217,28 @@ func TestFailuresAtPeak(t *testing.T) {
 		assert.Zero(t, got.Silent+got.Twice)
 	})
 }
+
+// TestCrowdIsNotStarved checks that a room's line rings while private messages
+// are more than a weak service can take.
+func TestCrowdIsNotStarved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const members, others = 40, 150
+		w := &world{capacity: 10}
+		w.start(t, members+others)
+		chat := func(lasts time.Duration) {
+			for i, began := 0, time.Now(); time.Since(began) < lasts; i++ {
+				friend := "friend-of-" + User(i%others)
+				w.Write(members+i%others, "chat", friend, hello)
+				time.Sleep(80 * time.Millisecond)
+			}
+		}
+		chat(30 * time.Second)
+		w.Say(members, "Good morning")
+		chat(40 * time.Second)
+		said := w.Say(members, "Hello all")
+		chat(time.Minute)
+		for phone := range members {
+			assert.Less(t, w.Wait(phone, said), 40*time.Second)
+		}
+	})
+}
