@@ -9,10 +9,17 @@ import (
 
 // This file makes an attempt the feedback.Listener of its publish.
 
-// expectPingsFor is how long a push service is expected to answer pings after
-// it has answered one. RFC 6120 §8.2.3 demands an answer. But if a service gave
-// none, each of its notifications would be repeated until it expires.
-const expectPingsFor = 24 * time.Hour
+// RFC 6120 §8.2.3 demands an answer to a ping. But if a service gave none, each
+// of its notifications would be repeated until it expires.
+const (
+	// expectPingsFor is how long a push service is expected to answer pings
+	// after it has answered one.
+	expectPingsFor = 24 * time.Hour
+	// missPingsFor is how long that lasts after an answer was missing. Linux
+	// gives up a dead connection within that time (tcp_retries2 in tcp(7)). So a
+	// longer silence means that the service now ignores pings.
+	missPingsFor = 16 * time.Minute
+)
 
 // expectPings is called when a publish has succeeded, and its ping was
 // answered. The answer alone is not enough, because a server answers in place
@@ -20,6 +27,12 @@ const expectPingsFor = 24 * time.Hour
 func (q *serviceQueue) expectPings(now time.Time) {
 	q.expectsPingsUntil = toInstant(now.Add(expectPingsFor))
 	q.keepUntil = max(q.keepUntil, q.expectsPingsUntil)
+}
+
+// doubtPings is called when a publish of Push 2.0 has ended without any answer.
+// Dispatcher.mu must be held.
+func (q *serviceQueue) doubtPings(now time.Time) {
+	q.expectsPingsUntil = min(q.expectsPingsUntil, toInstant(now.Add(missPingsFor)))
 }
 
 // WantsPing implements feedback.Listener.

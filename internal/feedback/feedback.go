@@ -15,7 +15,8 @@ type Listener interface {
 	AnswersPings() bool
 	// Arrived says that the service has answered a ping that was sent after the
 	// publish. Stanzas keep their order (RFC 6120 §10.1), so the publish has
-	// arrived too.
+	// arrived too. An error of the type wait does not show that, because a
+	// server sends it in place of a service that has just gone down.
 	Arrived()
 	// Crowded says that the Publisher will soon refuse publishes, because too
 	// many of them are in flight.

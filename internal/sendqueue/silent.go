@@ -15,8 +15,9 @@ const (
 	// silentCost is how long the weak service needs for a stanza.
 	silentCost = time.Second / 100
 	// maxBacklog is the backlog beyond which no slot is freed early. With the
-	// publishes in the Gate's slots, the backlog stays under ten seconds.
-	maxBacklog = 9 * time.Second
+	// publishes in the Gate's slots, the backlog stays under the two seconds in
+	// which an error must arrive. A later error would lose its notification.
+	maxBacklog = time.Second
 	// overloadPause is how long no slot is freed early after a sign of
 	// overload. Most errors lose a silent publish, because it is not repeated.
 	overloadPause = time.Minute

@@ -54,8 +54,24 @@ func TestPush2WithoutPings(t *testing.T) {
 // TestPush2BouncedPing checks that pings are not expected because a server has
 // answered one in place of its push service.
 func TestPush2BouncedPing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		bounce := &push.ReplyError{Type: "wait", Condition: "service-unavailable"}
+	bounce := &push.ReplyError{Type: "wait", Condition: "service-unavailable"}
+	run(t, "the ping alone", func(t *testing.T) {
+		w := &world{enable: EnablePush2}
+		w.fault = func(phone int) fault {
+			if phone < 0 && w.pings == 1 {
+				return fault{refusal: bounce}
+			}
+			return fault{lost: phone < 0}
+		}
+		w.start(t, 2)
+		began := w.Write(0, "chat", romeo, hello)
+		time.Sleep(time.Minute)
+		w.Write(1, "chat", romeo, hello)
+		time.Sleep(time.Hour)
+		got := w.Tally(2, began)
+		assert.Zero(t, got.Silent+got.Twice)
+	})
+	run(t, "with its publish", func(t *testing.T) {
 		w := &world{enable: EnablePush2}
 		w.fault = func(phone int) fault {
 			if w.tries == 1 {
@@ -71,23 +87,63 @@ func TestPush2BouncedPing(t *testing.T) {
 	})
 }
 
+// TestPush2PingsStop checks that the repeats end if a service stops answering
+// pings, but outlast a dead connection that the system has not yet noticed.
+func TestPush2PingsStop(t *testing.T) {
+	// write writes to a second phone after the first one's ping was answered.
+	write := func(t *testing.T, w *world) (rings int) {
+		w.start(t, 2)
+		w.Write(0, "chat", romeo, hello)
+		time.Sleep(time.Minute)
+		w.Write(1, "chat", romeo, hello)
+		time.Sleep(24 * time.Hour)
+		w.Phones.mu.Lock()
+		defer w.Phones.mu.Unlock()
+		return len(w.rings[1])
+	}
+	run(t, "the service ignores them", func(t *testing.T) {
+		w := &world{enable: EnablePush2}
+		w.fault = func(phone int) fault { return fault{lost: phone < 0 && w.tries > 1} }
+		assert.Less(t, write(t, w), 12)
+	})
+	run(t, "the link is dead", func(t *testing.T) {
+		w := &world{enable: EnablePush2}
+		w.failAt(2, 15*time.Minute, fault{lost: true})
+		assert.Equal(t, 1, write(t, w))
+	})
+}
+
+// TestPush2LateErrors checks that a crowd does not delay the errors of a weak
+// service until they are ignored.
+func TestPush2LateErrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 600
+		w := &world{enable: EnablePush2, capacity: 100, pingsPass: true}
+		w.fault = func(phone int) fault {
+			if phone >= 0 && w.tries == n-100 {
+				return fault{refusal: errBusy}
+			}
+			return fault{}
+		}
+		w.start(t, n)
+		began := w.Announce(n)
+		time.Sleep(time.Hour)
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent+got.Twice)
+	})
+}
+
 // TestPush2WeakService checks how long a call waits in a service that does 100
 // stanzas a second.
 func TestPush2WeakService(t *testing.T) {
 	testenv.Long(t)
 	const n = 2500
-	for name, c := range map[string]struct {
-		pingsPass bool
-		limit     time.Duration
-	}{
-		"pings wait too": {false, 2 * time.Second},
-		"pings pass":     {true, 10 * time.Second},
-	} {
+	for name, pingsPass := range map[string]bool{"pings wait too": false, "pings pass": true} {
 		run(t, name, func(t *testing.T) {
-			w := &world{enable: EnablePush2, capacity: 100, pingsPass: c.pingsPass}
+			w := &world{enable: EnablePush2, capacity: 100, pingsPass: pingsPass}
 			w.start(t, n+probes)
 			began := w.Announce(n)
-			assert.Less(t, w.longestWait(n, call), c.limit)
+			assert.Less(t, w.longestWait(n, call), 2*time.Second)
 			got := w.Tally(n, began)
 			assert.Zero(t, got.Silent+got.Twice)
 		})
