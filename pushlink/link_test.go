@@ -197,6 +197,21 @@ func TestCluster(t *testing.T) {
 	})
 }
 
+// A server deletes its Broadcast, and restarts one node after another. The node
+// that still has it cannot reach the other one in that way.
+func TestClusterGivesUpBroadcast(t *testing.T) {
+	double.JoinRelay(t)
+	inWorld(t, func(w *world) {
+		w.home(func(cfg *Config) {
+			cfg.Secret = "shared"
+			cfg.Broadcast = func([]byte) {}
+		})
+		restarted := w.newLink(home, func(cfg *Config) { cfg.Secret = "shared" })
+		w.remote(service)
+		assert.NoError(w, publish(restarted, service))
+	})
+}
+
 func testCluster(t *testing.T, broadcasts bool) {
 	inWorld(t, func(w *world) {
 		var nodes []*Link

@@ -447,8 +447,8 @@ func (l *Link) handleStanza(in *incoming, e element) {
 
 // passOn passes a reply from a domain to the other nodes of a cluster.
 func (l *Link) passOn(domain string, e element) {
+	relay.Process.Pass(relay.Reply{ID: e.id, XML: e.data})
 	if l.cfg.Broadcast == nil {
-		relay.Process.Pass(relay.Reply{ID: e.id, XML: e.data})
 		return
 	}
 	reply := slices.Clone(e.data)
