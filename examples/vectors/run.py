@@ -131,7 +131,7 @@ class Rules:
     def offline(self, e):
         return self.notify(e["user"], list(self.registrations.get(e["user"], {})), [e["stanza"]["id"]] if self.wakes(e["stanza"]) else [])
 
-    groupchat = offline
+    room_message = offline
 
     def ping(self, e):
         keys = [(r["service"], r.get("node", "")) for r in e.get("registrations", [])]

@@ -33,7 +33,7 @@ func TestPython(t *testing.T) {
 			t.Errorf("%s: %s", basic, regexp.MustCompile("FAIL "+basic+".*").Find(out))
 		}
 	}
-	if !strings.Contains(string(out), "FAIL mention: event 1, groupchat: too much {('push.example.net', 'n1', 'none1')}, too little {}\n") {
+	if !strings.Contains(string(out), "FAIL mention: event 1, room-message: too much {('push.example.net', 'n1', 'none1')}, too little {}\n") {
 		t.Error("the program does not report the difference")
 	}
 	for args, want := range map[string]string{
