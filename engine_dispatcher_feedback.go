@@ -1,11 +1,6 @@
 package push
 
-import (
-	"time"
-
-	"github.com/xmpp-push/push/internal/deadline"
-	"github.com/xmpp-push/push/internal/sendqueue"
-)
+import "time"
 
 // This file makes an attempt the feedback.Listener of its publish.
 
@@ -49,42 +44,16 @@ func (a *attempt) AnswersPings() bool {
 	return toInstant(a.d.now()) < a.queue.expectsPingsUntil
 }
 
-// Arrived implements feedback.Listener. The attempt only waits for an error
-// from now on, so it frees its slot as soon as the queue allows it.
+// Arrived implements feedback.Listener.
 func (a *attempt) Arrived() {
-	d, q := a.d, a.queue
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	now := d.now()
+	a.d.mu.Lock()
+	defer a.d.mu.Unlock()
 	a.hasArrived = true
-	freeAt, ok := q.Arrive(a.Publish, max(len(a.n.Carried), 1), now)
-	switch {
-	case !ok || a.isCrowded:
-	case freeAt.After(now):
-		deadline.SetTimer(&a.earlyEnd, freeAt.Sub(now), func() {
-			d.mu.Lock()
-			defer d.mu.Unlock()
-			a.freeSlotEarly()
-		})
-	default:
-		a.freeSlotEarly()
-	}
-}
-
-// freeSlotEarly frees the slot of an attempt whose publish has arrived, if it
-// still has one. Dispatcher.mu must be held.
-func (a *attempt) freeSlotEarly() {
-	q, now := a.queue, a.d.now()
-	if q.End(a.Publish, sendqueue.Accepted, now) {
-		q.service.End(a.Account, Reply{}, now)
-	}
-	a.d.startAttempts(q)
 }
 
 // Crowded implements feedback.Listener.
 func (a *attempt) Crowded() {
 	a.d.mu.Lock()
 	defer a.d.mu.Unlock()
-	a.isCrowded = true
 	a.queue.Narrow()
 }

@@ -18,7 +18,7 @@
 // window adds slots for first tries (window.go). The Gate knows nothing of
 // those. So calls and the tests of a silent service have room, however many
 // publishes were in flight when it fell silent. Publishes of Push 2.0 have no
-// replies that could guide a window, so they have a limit of their own
+// replies that could guide a window, so they get only the Gate's slots
 // (silent.go).
 package sendqueue
 
@@ -97,10 +97,8 @@ type Queue struct {
 	slowUntil time.Time
 	// extraAt is when takeExtra has last returned a publish.
 	extraAt time.Time
-	// backlogEnd is when a weak service would be done with the silent publishes
-	// that have arrived.
-	backlogEnd time.Time
-	// overloadEnd is in the future if the service has just refused one.
+	// overloadEnd is in the future if the service has just refused a silent
+	// publish.
 	overloadEnd time.Time
 }
 
@@ -393,7 +391,7 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 		q.endLoan(p)
 	}
 	if p.IsSilent && r == Refused {
-		q.noteOverload(now)
+		q.overloadEnd = now.Add(overloadPause)
 	}
 	if p.slot == noSlot {
 		return false

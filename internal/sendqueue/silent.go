@@ -2,35 +2,17 @@ package sendqueue
 
 import "time"
 
-// This file limits the rate of silent publishes.
+// This file says when a ping follows a silent publish.
 //
-// A silent publish waits two seconds for an error, so 64 slots allow only 32 a
-// second. It can free its slot earlier, when the service has answered a ping
-// that was sent after it. But a service can answer pings at once, and queue the
-// publishes. Nothing shows how long that queue is, and a call waits behind it.
-// So the Queue assumes a weak service, and keeps the backlog of that service
-// short.
+// A silent publish keeps its slot while it waits two seconds for an error, so
+// 64 slots allow 32 a second. The answer to its ping cannot free the slot,
+// because a service can answer pings at once, and queue the publishes. Nothing
+// shows how long that queue is. A call would wait behind it, and an error that
+// came too late would lose its notification.
 
-const (
-	// silentCost is how long the weak service needs for a stanza.
-	silentCost = time.Second / 100
-	// maxBacklog is the backlog beyond which no slot is freed early. With the
-	// publishes in the Gate's slots, the backlog stays under the two seconds in
-	// which an error must arrive. A later error would lose its notification.
-	maxBacklog = time.Second
-	// overloadPause is how long no slot is freed early after a sign of
-	// overload. Most errors lose a silent publish, because it is not repeated.
-	overloadPause = time.Minute
-)
-
-// Arrive records that the stanzas of a silent publish have reached the service.
-// If ok is true, the caller should pass the publish to End as Accepted at the
-// time freeAt, and again when it really ends.
-func (q *Queue) Arrive(p *Publish, stanzas int, now time.Time) (freeAt time.Time, ok bool) {
-	q.extendBacklog(now)
-	q.backlogEnd = q.backlogEnd.Add(time.Duration(stanzas) * silentCost)
-	return q.backlogEnd.Add(-maxBacklog), q.adapts && p.slot != noSlot
-}
+// overloadPause is how long a service counts as overloaded after it has refused
+// a silent publish.
+const overloadPause = time.Minute
 
 // WantsPing reports whether a ping should follow a silent publish. Pings double
 // the stanzas. So while the service is overloaded, a crowd goes without them,
@@ -38,17 +20,4 @@ func (q *Queue) Arrive(p *Publish, stanzas int, now time.Time) (freeAt time.Time
 func (q *Queue) WantsPing(p *Publish, now time.Time) bool {
 	addsToLoad := p.inCrowd && p.Lane != Ignored || p.Lane == Retry
 	return !addsToLoad || !now.Before(q.overloadEnd)
-}
-
-// noteOverload is called if the service has refused a silent publish.
-func (q *Queue) noteOverload(now time.Time) {
-	q.overloadEnd = now.Add(overloadPause)
-	q.extendBacklog(q.overloadEnd.Add(maxBacklog))
-}
-
-// extendBacklog lets the backlog last at least until the given time.
-func (q *Queue) extendBacklog(until time.Time) {
-	if until.After(q.backlogEnd) {
-		q.backlogEnd = until
-	}
 }

@@ -68,5 +68,5 @@ func Limit(n int) time.Duration {
 
 // LimitPush2 is like Limit, for Push 2.0.
 func LimitPush2(n int) time.Duration {
-	return max(4*time.Second, time.Duration(n-100)*time.Second/100)
+	return time.Second + time.Duration(n)*time.Second/32
 }

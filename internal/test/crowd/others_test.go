@@ -37,7 +37,7 @@ func TestReplay(t *testing.T) {
 		w := new(world)
 		w.config.Observer = recorder.Observer()
 		w.enable = func(phone int) string {
-			if phone%10 == 0 {
+			if phone%50 == 0 {
 				return EnablePush2(phone)
 			}
 			return Enable(phone)

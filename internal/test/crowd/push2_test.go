@@ -116,21 +116,23 @@ func TestPush2PingsStop(t *testing.T) {
 // TestPush2LateErrors checks that a crowd does not delay the errors of a weak
 // service until they are ignored.
 func TestPush2LateErrors(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const n = 600
-		w := &world{enable: EnablePush2, capacity: 100, pingsPass: true}
-		w.fault = func(phone int) fault {
-			if phone >= 0 && w.tries == n-100 {
-				return fault{refusal: errBusy}
+	for name, pingsPass := range map[string]bool{"pings wait too": false, "pings pass": true} {
+		run(t, name, func(t *testing.T) {
+			const n = 600
+			w := &world{enable: EnablePush2, capacity: 40, pingsPass: pingsPass}
+			w.fault = func(phone int) fault {
+				if phone >= 0 && w.tries == n-100 {
+					return fault{refusal: errBusy}
+				}
+				return fault{}
 			}
-			return fault{}
-		}
-		w.start(t, n)
-		began := w.Announce(n)
-		time.Sleep(time.Hour)
-		got := w.Tally(n, began)
-		assert.Zero(t, got.Silent+got.Twice)
-	})
+			w.start(t, n)
+			began := w.Announce(n)
+			time.Sleep(time.Hour)
+			got := w.Tally(n, began)
+			assert.Zero(t, got.Silent+got.Twice)
+		})
+	}
 }
 
 // TestPush2WeakService checks how long a call waits in a service that does 100
