@@ -130,7 +130,9 @@ func publishToOtherServer(t *testing.T, domain string) {
 	other.C2S.Listeners, other.Components.Listeners = c2s.ListenersConfig{},
 		xep0114.ListenersConfig{}
 	listen("shakespeare.example")(&other)
-	b, err := newServer(other, quick(), kitlog.NewNopLogger())
+	otherPush := quick()
+	otherPush.Push.Store = push.NewMemoryStore()
+	b, err := newServer(other, otherPush, kitlog.NewNopLogger())
 	require.NoError(t, err)
 	require.NoError(t, b.Start(t.Context()))
 	defer func() { require.NoError(t, b.Stop(context.Background())) }()
