@@ -24,6 +24,7 @@ func run(t *testing.T, name string, f func(t *testing.T)) {
 // perfect. With 64 slots, it would take 9.3 seconds.
 func TestOrdinaryFaults(t *testing.T) {
 	testenv.Long(t)
+	testenv.Slow(t)
 	const n = 3000
 	everyTenth := func(e *push.ReplyError) func(int) fault {
 		return func(phone int) fault {
@@ -66,7 +67,7 @@ func TestFixedLimit(t *testing.T) {
 		began := w.Announce(n)
 		time.Sleep(time.Minute)
 		assert.Equal(t, Tally{Last: 1500 * time.Millisecond}, w.Tally(n, began))
-		assert.Equal(t, 64, w.mostOpen)
+		assert.Equal(t, 64, w.counted().mostOpen)
 	})
 }
 
@@ -104,6 +105,7 @@ func TestPersonalAlerts(t *testing.T) {
 // lively room keeps its push service busy.
 func TestRetries(t *testing.T) {
 	testenv.Long(t)
+	testenv.Slow(t)
 	const n = 400
 	for name, c := range map[string]struct {
 		fault fault
@@ -137,6 +139,7 @@ func TestRetries(t *testing.T) {
 // TestWeakService checks that a service which queues publishes is not flooded.
 func TestWeakService(t *testing.T) {
 	testenv.Long(t)
+	testenv.Slow(t)
 	for _, capacity := range []int{100, 300, 1000} {
 		run(t, fmt.Sprint(capacity), func(t *testing.T) {
 			n := 5 * capacity
@@ -154,6 +157,7 @@ func TestWeakService(t *testing.T) {
 // refuse few of them.
 func TestQuota(t *testing.T) {
 	testenv.Long(t)
+	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const n = 4000
 		w := &world{quota: 600}
@@ -162,7 +166,7 @@ func TestQuota(t *testing.T) {
 		time.Sleep(time.Hour)
 		got := w.Tally(n, began)
 		assert.Zero(t, got.Silent+got.Twice)
-		assert.Less(t, w.refused, n/6)
+		assert.Less(t, w.counted().refused, n/6)
 	})
 }
 

@@ -32,6 +32,7 @@ type Setup func(t *testing.T, p *Phones, trip time.Duration) *pushhost.Host
 // Measure is for tests, because a benchmark cannot use virtual time.
 func Measure(t *testing.T, setup Setup, enable func(int) string, limit func(int) time.Duration) {
 	testenv.Long(t)
+	testenv.Slow(t)
 	for size := range strings.SplitSeq(*sizes, ",") {
 		n, err := strconv.Atoi(size)
 		require.NoError(t, err)

@@ -49,14 +49,14 @@ func TestReplay(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.NoError(t, w.host.Close(t.Context()))
 		require.NoError(t, recorder.Close())
-		require.Greater(t, w.mostOpen, 128)
+		require.Greater(t, w.counted().mostOpen, 128)
 
 		replay := trace.NewReplay(func(*trace.Line) {})
 		published := 0
 		replay.Observe(&push.Observer{Sent: func(time.Time, *push.Notification) { published++ }})
 		require.ErrorIs(t, replay.Run(trace.NewReader(&file)), io.EOF)
 		assert.Zero(t, replay.Differences()+replay.Incomparable())
-		assert.Equal(t, w.tries, published)
+		assert.Equal(t, w.counted().tries, published)
 	})
 }
 

@@ -139,6 +139,7 @@ func TestPush2LateErrors(t *testing.T) {
 // stanzas a second.
 func TestPush2WeakService(t *testing.T) {
 	testenv.Long(t)
+	testenv.Slow(t)
 	const n = 2500
 	for name, pingsPass := range map[string]bool{"pings wait too": false, "pings pass": true} {
 		run(t, name, func(t *testing.T) {
@@ -163,8 +164,8 @@ func TestPush2Quota(t *testing.T) {
 		time.Sleep(time.Hour)
 		got := w.Tally(n, began)
 		assert.Zero(t, got.Silent+got.Twice)
-		assert.Less(t, w.refused, n/4)
-		assert.Less(t, w.pings, n/4)
+		assert.Less(t, w.counted().refused, n/4)
+		assert.Less(t, w.counted().pings, n/4)
 	})
 }
 
@@ -172,6 +173,7 @@ func TestPush2Quota(t *testing.T) {
 // enough for 64 slots.
 func TestRouterLimit(t *testing.T) {
 	testenv.Long(t)
+	testenv.Slow(t)
 	const n = 1500
 	for name, enable := range map[string]func(int) string{
 		"XEP-0357": Enable, "Push 2.0": EnablePush2,

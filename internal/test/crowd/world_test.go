@@ -47,12 +47,24 @@ type world struct {
 	host *pushhost.Host
 	trip time.Duration
 
-	mu             sync.Mutex
-	busyUntil      time.Time // the service's queue is empty from then on
-	quotaAt        time.Time // the quota is used up until then
-	tries, refused int       // publishes
+	mu        sync.Mutex
+	busyUntil time.Time // the service's queue is empty from then on
+	quotaAt   time.Time // the quota is used up until then
+	counts
+}
+
+// counts says what a push service has got.
+type counts struct {
+	tries, refused int // publishes
 	pings          int
 	open, mostOpen int // stanzas whose replies are on their way
+}
+
+// counted returns the counts so far.
+func (w *world) counted() counts {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.counts
 }
 
 // A fault is what goes wrong with a stanza.
