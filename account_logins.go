@@ -11,7 +11,8 @@ import (
 // Snikket enable push only once. So a login counts as an enable. That costs a
 // write, so it is done only if it can change which registration is evicted.
 //
-// Limit: A cluster does not store logins.
+// A cluster needs the true time of each enable. So it keeps the logins apart,
+// with the help of AppendInUse, and passes them in Facts.LoggedIn.
 
 // loginInterval is the least time between two stored logins of a device, unless
 // its account is at the limit.
@@ -37,6 +38,32 @@ func (a *Account) overdueLogins(closed []*session, now time.Time) []*registratio
 		}
 	}
 	return overdue
+}
+
+// AppendInUse is only for a cluster. It appends the keys of the registrations
+// whose devices are connected, and returns the extended list. It appends
+// nothing while the account has at most half of Policy.MaxRegistrations.
+func (a *Account) AppendInUse(keys []Key) []Key {
+	if !a.isNearLimit() {
+		return keys
+	}
+	for _, r := range a.appendInUse(make([]*registration, 0, 8), a.sessions) {
+		keys = append(keys, r.Key)
+	}
+	return keys
+}
+
+// withLogins returns the registrations as an Engine would have stored them
+// after the logins in f.
+func (a *Account) withLogins(f *Facts) []Registration {
+	rs := a.Registrations()
+	if f.LoggedIn == nil {
+		return rs
+	}
+	for i := range rs {
+		Update{LoggedIn: f.LoggedIn(rs[i].Key)}.applyTo(&rs[i])
+	}
+	return rs
 }
 
 // appendInUse appends the registrations of the sessions that do not hibernate,

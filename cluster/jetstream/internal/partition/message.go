@@ -26,9 +26,9 @@ var Version = combining
 const First = 1
 
 // combining is the format version from which an owner combines the reports of
-// several nodes; see waits.go. Its encoding is that of First. But an older
-// program would decide the same log differently, and would lose the waits in a
-// snapshot.
+// several nodes, and counts logins; see waits.go and logins.go. Its encoding is
+// that of First. But an older program would decide the same log differently,
+// and would lose the waits and logins in a snapshot.
 const combining = 2
 
 // MaxEvents limits the number of events in a Batch.

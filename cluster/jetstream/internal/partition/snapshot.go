@@ -35,6 +35,7 @@ type storedAccount struct {
 	Lost   []lostSession
 	Infos  infos
 	Waits  []wait
+	Logins logins
 }
 
 // snapshotHeader contains the fields of the State that do not belong to an
@@ -56,8 +57,9 @@ type batchOfNode struct {
 
 // pack returns the encoding of an idle account.
 func (a *account) pack() []byte {
-	stored := storedAccount{Name: a.name, Registrations: a.Registrations(), Infos: a.infos}
-	return appendValue(nil, stored)
+	return appendValue(nil, storedAccount{
+		Name: a.name, Registrations: a.Registrations(), Infos: a.infos, Logins: a.logins,
+	})
 }
 
 // An accountEncoder encodes one account after another with the same buffer.
@@ -81,6 +83,7 @@ func (e *accountEncoder) append(b []byte, a *account) []byte {
 		Lost:          a.lost,
 		Infos:         a.infos,
 		Waits:         a.storedWaits(),
+		Logins:        a.logins,
 	})
 	var buf [binary.MaxVarintLen64]byte
 	length := binary.AppendUvarint(buf[:0], uint64(len(b)-start))
@@ -108,7 +111,8 @@ func (s *State) decodeAccount(packed []byte) (*account, error) {
 		return nil, err
 	}
 	a := &account{name: st.Name, locations: st.Homes, recent: st.Recent, lost: st.Lost,
-		infos: st.Infos, waits: st.Waits, policy: s.policy, registered: len(st.Registrations) > 0}
+		infos: st.Infos, waits: st.Waits, logins: st.Logins, policy: s.policy,
+		registered: len(st.Registrations) > 0}
 	if len(st.State) == 0 {
 		a.Account = push.NewAccount(st.Name, s.policy, st.Registrations)
 		return a, nil
