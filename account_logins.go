@@ -44,7 +44,7 @@ func (a *Account) overdueLogins(closed []*session, now time.Time) []*registratio
 // whose devices are connected, and returns the extended list. It appends
 // nothing while the account has at most half of Policy.MaxRegistrations.
 func (a *Account) AppendInUse(keys []Key) []Key {
-	if !a.isNearLimit() {
+	if len(a.regs) == 0 || !a.isNearLimit() {
 		return keys
 	}
 	for _, r := range a.appendInUse(make([]*registration, 0, 8), a.sessions) {
