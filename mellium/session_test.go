@@ -31,6 +31,7 @@ import (
 	"mellium.im/xmpp/websocket"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/feedback"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/pushhost"
@@ -307,6 +308,56 @@ func TestPublishOnEndedSession(t *testing.T) {
 		assert.ErrorIs(t, p.Publish(t.Context(), n), push.ErrNotReached)
 		time.Sleep(time.Second) // until the Publisher's goroutines have ended
 	})
+}
+
+// pingedService is the feedback.Listener for a service that has answered pings.
+type pingedService struct{}
+
+func (pingedService) WantsPing() bool    { return true }
+func (pingedService) AnswersPings() bool { return true }
+func (pingedService) Arrived()           {}
+func (pingedService) Crowded()           {}
+
+// TestPublishWithoutPong checks that Publish awaits the answer to its ping only
+// while the publish can still succeed, and that it takes errors until then.
+func TestPublishWithoutPong(t *testing.T) {
+	const refusal = `<message type="error" from="push.example.net" id="ID">` +
+		`<error type="cancel"><gone xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error></message>`
+	for name, tt := range map[string]struct {
+		input     string
+		at, takes time.Duration
+		condition string
+	}{
+		"refusal":       {refusal, time.Second, time.Second, "gone"},
+		"late refusal":  {refusal, 5 * time.Second, time.Minute, "gone"},
+		"ended session": {"</stream:stream>", time.Second, 2 * time.Second, ""},
+		"silence":       {" ", time.Second, time.Minute, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, far := newSession(t)
+				go s.Stream.Serve(nil)
+				go func() {
+					var publish stanza.Message
+					assert.NoError(t, xml.NewDecoder(far).Decode(&publish))
+					go io.Copy(io.Discard, far)
+					time.Sleep(tt.at)
+					fmt.Fprint(far, strings.Replace(tt.input, "ID", publish.ID, 1))
+				}()
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				p := mellium.Publisher{Session: s.Stream, Host: "example.com"}
+				key := push.Key{Service: "push.example.net", Node: push.Push2Node}
+				began := time.Now()
+				err := p.Publish(&feedback.Context{Context: ctx, Listener: pingedService{}},
+					&push.Notification{Key: key})
+				assert.Error(t, err)
+				assert.Equal(t, tt.condition, push.ReplyOf(err).Condition)
+				assert.Equal(t, tt.takes, time.Since(began))
+				time.Sleep(time.Second) // until the Publisher's goroutines have ended
+			})
+		})
+	}
 }
 
 // TestPublishWhileCloseIsStuck closes a session whose peer has stopped reading.

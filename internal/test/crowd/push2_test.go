@@ -135,6 +135,26 @@ func TestPush2LateErrors(t *testing.T) {
 	}
 }
 
+// TestPush2RefusalWithoutPong checks that a refusal ends its publish at once,
+// even if the answer to the ping is missing.
+func TestPush2RefusalWithoutPong(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{enable: EnablePush2}
+		w.fault = func(phone int) fault {
+			if w.tries == 2 {
+				return fault{refusal: errBusy, lost: phone < 0}
+			}
+			return fault{}
+		}
+		w.start(t, 2)
+		w.Write(0, "chat", romeo, hello)
+		time.Sleep(time.Minute)
+		sent := w.Write(1, "chat", romeo, hello)
+		time.Sleep(time.Hour)
+		assert.Less(t, w.Wait(1, sent), 10*time.Second)
+	})
+}
+
 // TestPush2WeakService checks how long a call waits in a service that does 100
 // stanzas a second.
 func TestPush2WeakService(t *testing.T) {
