@@ -16,7 +16,10 @@ import (
 func TestCrowdTimes(t *testing.T) {
 	t.Run("pushlink", func(t *testing.T) { crowds.Measure(t, viaLink, crowds.Enable, crowds.Limit) })
 	t.Run("pushlink2", func(t *testing.T) {
-		crowds.Measure(t, viaLink, crowds.EnablePush2, crowds.LimitPush2)
+		// The two seconds for an error begin after the ping's round trip, which
+		// is at most a tenth of them.
+		limit := func(n int) time.Duration { return crowds.LimitPush2(n) * 11 / 10 }
+		crowds.Measure(t, viaLink, crowds.EnablePush2, limit)
 	})
 }
 
