@@ -33,12 +33,12 @@ func (h *History) followRemoval(a *account, ev push.Event, at time.Time) {
 }
 
 // expire calls eraseRemoved before a page reads the History, because a quiet
-// server may have had no event for long. h can be nil.
-func (h *History) expire() {
+// server may have had no event for long. The argument now is the page's time,
+// which for a recording is that of its end. h can be nil.
+func (h *History) expire(now time.Time) {
 	if h == nil {
 		return
 	}
-	now := h.now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.eraseRemoved(now)
