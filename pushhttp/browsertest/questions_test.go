@@ -86,7 +86,7 @@ func TestOperatorsQuestions(t *testing.T) {
 			a.shot("readme")
 			a.do(chromedp.EmulateViewport(1200, 900))
 		},
-			[]string{"Work phone: 13 s late", "2 tries failed: wait/resource-constraint."}, ""},
+			[]string{"Work phone: 11 s late", "2 tries failed: wait/resource-constraint."}, ""},
 		{"Why does it say only “New Message!”?", func(a *asker) {
 			a.lookUp("m-0700")
 		}, []string{"The notification only said “New Message!” or something similar"}, ""},

@@ -36,6 +36,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/xmpp-push/push"
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
+	"github.com/xmpp-push/push/internal/token"
 	"github.com/xmpp-push/push/trace"
 	"google.golang.org/grpc"
 
@@ -408,6 +409,7 @@ func (w *watcher) compare(t *testing.T, tape *tape) {
 	live, again := make(map[string][]decision), make(map[string][]decision)
 	for _, d := range w.all {
 		if d.reason != push.ReasonNone.String() {
+			d.node = token.Masked(d.node) // as in the recording
 			live[d.account] = append(live[d.account], d)
 		}
 	}
