@@ -115,6 +115,7 @@ type screen struct {
 	app         app
 	views       map[*fact]*view
 	connectedAt time.Time    // when the phone last logged in or resumed its session
+	wakeAt      time.Time    // when its sleeping session is due for a wake-up, or zero
 	failedAt    time.Time    // when a publish last failed to reach the phone
 	lostAt      time.Time    // when that last happened without an error
 	previous    notification // the last one that has reached the phone
@@ -197,6 +198,10 @@ func (s *screen) linkChanged() {
 	isConnected := s.phone.link == open
 	if isConnected {
 		s.connectedAt = time.Now()
+	}
+	s.wakeAt = time.Time{}
+	if s.phone.link == asleep {
+		s.wakeAt = time.Now().Add(sleepTime)
 	}
 	for _, v := range s.views {
 		if v.reconnected && !v.rang {

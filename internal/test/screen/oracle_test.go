@@ -341,8 +341,27 @@ func (s *screen) judgeText(n notification, subjects []*news) {
 
 // This part judges silent wake-ups and the badge.
 
-// judgeWakeUp checks that the woken app may have something to change.
+// sleepTime is how long a phone in a room sleeps before it is woken to keep its
+// session. It follows from the defaults of WakeBefore and MaxResume.
+const sleepTime = 36 * time.Hour
+
+// isPlanned reports whether n is the wake-up of Policy.WakeBefore, which comes
+// once in each sleep. All sessions are in the room, but only an app that asks
+// its server would resume its session.
+func (s *screen) isPlanned(n notification) bool {
+	if s.wakeAt.IsZero() || !s.app.asksServer || n.endsCall {
+		return false
+	}
+	return n.at.Sub(s.wakeAt).Abs() < time.Second
+}
+
+// judgeWakeUp checks that the woken app may have something to change, or a
+// session to keep.
 func (s *screen) judgeWakeUp(n notification) {
+	if s.isPlanned(n) {
+		s.wakeAt = time.Time{}
+		return
+	}
 	stopsRinging := func(c *news) bool {
 		v := s.view(c.sent)
 		return s.mayLack(c.ended) && s.names(n, c) && (v.rang || v.received || s.seemsSent(c))

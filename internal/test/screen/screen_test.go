@@ -186,6 +186,8 @@ func TestOracle(t *testing.T) {
 	finds("pause: too short", "monal out: romeo nurse", early)
 	fromJuliet := func(n *notification) { n.Sender = juliet }
 	finds("rings on", "siskin out: call hangup", fromJuliet)
+	anHourEarly := func(n *notification) { n.at = n.at.Add(-time.Hour) }
+	finds("wake-up: changes nothing", "plain asleep: romeo day day", anHourEarly)
 }
 
 // TestOracleReadsTheWire checks that the oracle notices if stanzas are wrong.
