@@ -96,7 +96,9 @@ func (p *Phones) Start(t testing.TB, h *pushhost.Host, n int, enable func(phone 
 func (p *Phones) Write(phone int, typ, from, content string) time.Time {
 	p.messages++
 	id := strconv.Itoa(p.messages)
-	to, archive, archiveID := User(phone), User(phone), id
+	to := User(phone)
+	archive := User(phone)
+	archiveID := id
 	if typ == "groupchat" {
 		to += "/phone"
 		archive = Room
