@@ -403,14 +403,18 @@ func (ts *testServer) advised(i int) time.Duration {
 	}
 }
 
-// compare replays the recording, and checks that the Decisions are the same.
+// compare replays the recording, and checks that the Decisions are the same for
+// each device. Devices can change places, because a recording has only the ends
+// of their tokens.
 func (w *watcher) compare(t *testing.T, tape *tape) {
 	t.Helper()
-	live, again := make(map[string][]decision), make(map[string][]decision)
+	type device struct{ account, node string }
+	live, again := make(map[device][]decision), make(map[device][]decision)
 	for _, d := range w.all {
 		if d.reason != push.ReasonNone.String() {
 			d.node = token.Masked(d.node) // as in the recording
-			live[d.account] = append(live[d.account], d)
+			k := device{d.account, d.node}
+			live[k] = append(live[k], d)
 		}
 	}
 	replay := trace.NewReplay(func(l *trace.Line) {
@@ -424,7 +428,8 @@ func (w *watcher) compare(t *testing.T, tape *tape) {
 				fmt.Sprint(l.Stanzas),
 			}
 		}
-		again[d.account] = append(again[d.account], d)
+		k := device{d.account, d.node}
+		again[k] = append(again[k], d)
 	})
 	require.ErrorIs(t, replay.Run(trace.NewReader(&tape.Buffer)), io.EOF)
 	replay.Finish()
