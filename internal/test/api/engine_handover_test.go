@@ -55,8 +55,8 @@ func (d deployment) stop(e *Engine) {
 	pass(5 * time.Second)
 }
 
-// finish ends the outage, and returns the number of messages of which the
-// running Engine notifies Juliet. It must leave nothing for the next one.
+// finish ends the outage, and returns for how many messages the running Engine
+// notifies Juliet. That Engine must leave nothing for the next one.
 func (d deployment) finish(running *Engine) int {
 	d.down.Store(false)
 	pass(time.Minute)
