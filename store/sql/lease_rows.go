@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
+	"database/sql"
 	"fmt"
 	"strconv"
 	"strings"
@@ -22,7 +23,7 @@ import (
 // the holder's end. Its state is a heartbeat, which each survey renews.
 //
 // Limit: A process that starts takes a living holder for dead if that holder has
-// not reached the database for leaseExpiry, or has just closed the connection of
+// not reached the database for leaseExpiry, or has just lost the connection of
 // its last heartbeat.
 
 const (
@@ -45,9 +46,10 @@ const (
 const (
 	databaseTime  = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 	databaseStart = "(extract(epoch FROM pg_postmaster_start_time()) * 1000)::bigint"
-	// newHeartbeat needs the result of process.String in $3.
+	// newHeartbeat needs the result of process.String in $3, and that of
+	// keepsConnections in $6.
 	newHeartbeat = "convert_to(concat_ws(' ', " + databaseTime + ", " + databaseStart +
-		", pg_backend_pid(), $3::text), 'UTF8')"
+		", CASE WHEN $6::boolean THEN pg_backend_pid() ELSE 0 END, $3::text), 'UTF8')"
 )
 
 // A heartbeat shows that the holder of a shelf was alive. Its times are by the
@@ -55,8 +57,10 @@ const (
 type heartbeat struct {
 	at            int64
 	databaseStart int64 // when the database server that has stored it was started
-	backend       int   // the database's process for the holder's connection
-	process       process
+	// backend is the database's process for the holder's connection. It is zero
+	// if the holder may close that connection while it runs.
+	backend int
+	process process
 }
 
 // leaseRow is the row of a shelf, as a survey has read it.
@@ -202,8 +206,15 @@ func (r *rowRegister) write(ctx context.Context, shelf int) (ok bool, err error)
 		WHERE {kept}.key_id = $2 OR {kept}.key_id = $4 AND {kept}.state = $5`
 	was := r.rows[shelf]
 	n, err := r.s.execAlone(ctx, upsert, fmt.Sprint(r.stem, shelf), r.token, thisProcess().String(),
-		was.token, was.state)
+		was.token, was.state, keepsConnections(r.s.db))
 	return n > 0, err
+}
+
+// keepsConnections reports whether db has so far kept the connections that it
+// has just used. With its default settings, it closes all but two after a burst.
+func keepsConnections(db *sql.DB) bool {
+	stats := db.Stats()
+	return stats.MaxIdleClosed == 0 && stats.MaxLifetimeClosed == 0
 }
 
 // isAlive reports whether the holder of a row may be alive.
@@ -221,7 +232,7 @@ func (r *rowRegister) isAlive(ctx context.Context, row leaseRow) (bool, error) {
 		return wasDown || row.age() < leaseExpiry, nil
 	case row.age() >= leaseExpiry:
 		return false, nil
-	case isRunning == push.FactYes:
+	case isRunning == push.FactYes, beat.backend == 0:
 		return true, nil
 	}
 	// A restart after a kill should not wait for the expiry. The connection says

@@ -357,9 +357,9 @@ func TestLeaseOfAFrozenProcessExpires(t *testing.T) {
 func TestClosedConnectionShowsADeath(t *testing.T) {
 	d := newPostgres(t)
 	db := d.handle(t)
+	db.SetMaxOpenConns(1)
 	s, err := d.tryOpen(db, nil)
 	require.NoError(t, err)
-	db.SetMaxOpenConns(1)
 	newLease(t, s, "example.com")
 	var backend int
 	require.NoError(t, db.QueryRow("SELECT pg_backend_pid()").Scan(&backend))
@@ -371,6 +371,19 @@ func TestClosedConnectionShowsADeath(t *testing.T) {
 	}, time.Minute, time.Millisecond)
 	_, shelves := newLease(t, d.open(t, nil), "example.com")
 	assert.Equal(t, []int{0}, shelves)
+}
+
+// A server's own pool can close the connection of a heartbeat at any time. By
+// default, package sql keeps only two idle connections.
+func TestConnectionThatItsPoolClosesShowsNoDeath(t *testing.T) {
+	d := newPostgres(t)
+	db := d.handle(t)
+	db.SetMaxIdleConns(0)
+	s, err := d.tryOpen(db, nil)
+	require.NoError(t, err)
+	newLease(t, s, "example.com")
+	_, shelves := newLease(t, d.open(t, nil), "example.com")
+	assert.Equal(t, []int{1}, shelves)
 }
 
 func TestRestartOfTheDatabaseShowsNoDeath(t *testing.T) {
