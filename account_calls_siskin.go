@@ -53,7 +53,7 @@ func (r *registration) ignoresInSession(st *Stanza, c Class) bool {
 
 // isIgnoredCall reports whether ps is a call that r's device ignores in its
 // session (habit 1). That includes a missed call.
-func (a *Account) isIgnoredCall(r *registration, ps pendingStanza) bool {
+func (a *accountState) isIgnoredCall(r *registration, ps pendingStanza) bool {
 	return r.ringsOnlyByPush() && a.chats != nil && a.chats.findCall(ps.idHash()) != nil
 }
 
@@ -62,7 +62,7 @@ func (a *Account) isIgnoredCall(r *registration, ps pendingStanza) bool {
 //
 // Limit: The app ignores the copy of a <proceed/> too, and rings on unless an
 // <accept/> has stopped it. A push could end her conversation (habit 5).
-func (a *Account) missesCopiedReject(r *registration, st *Stanza) bool {
+func (a *accountState) missesCopiedReject(r *registration, st *Stanza) bool {
 	isCopied := addr.Bare(st.From) == a.jid() && st.isForOtherThan(a.jid())
 	if !r.ringsOnlyByPush() || !isCopied || st.call().Action != CallReject {
 		return false
@@ -86,7 +86,7 @@ func (a *Account) missesCopiedReject(r *registration, st *Stanza) bool {
 //   - A connected app would reject the call (habit 5). So Siskin rings on if
 //     its connection is dead, and the server has not noticed.
 //   - An app that logs in while the push is on its way does reject the call.
-func (a *Account) needsSecondEnd(r *registration, st *Stanza) bool {
+func (a *accountState) needsSecondEnd(r *registration, st *Stanza) bool {
 	isToHerself := addr.Bare(st.From) == a.jid() && !st.isForOtherThan(a.jid())
 	if !r.ringsOnlyByPush() || !isToHerself {
 		return false

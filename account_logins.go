@@ -20,14 +20,14 @@ const loginInterval = time.Hour
 
 // isNearLimit reports whether the account has more than half of the
 // registrations that it may have of one kind. Most accounts have fewer.
-func (a *Account) isNearLimit() bool {
+func (a *accountState) isNearLimit() bool {
 	limit := a.policy.MaxRegistrations
 	return a.loaded && limit > 0 && len(a.regs) > limit/2
 }
 
 // overdueLogins returns the registrations whose login should be stored. The
 // devices of the connected sessions count as logged in, and those of closed.
-func (a *Account) overdueLogins(closed []*session, now time.Time) []*registration {
+func (a *accountState) overdueLogins(closed []*session, now time.Time) []*registration {
 	inUse := make([]*registration, 0, 8)
 	inUse = a.appendInUse(inUse, closed)
 	inUse = a.appendInUse(inUse, a.sessions)
@@ -40,10 +40,10 @@ func (a *Account) overdueLogins(closed []*session, now time.Time) []*registratio
 	return overdue
 }
 
-// AppendInUse is only for a cluster. It appends the keys of the registrations
+// AppendInUse appends the keys of the registrations
 // whose devices are connected, and returns the extended list. It appends
 // nothing while the account has at most half of Policy.MaxRegistrations.
-func (a *Account) AppendInUse(keys []Key) []Key {
+func (a *accountState) AppendInUse(keys []Key) []Key {
 	if len(a.regs) == 0 || !a.isNearLimit() {
 		return keys
 	}
@@ -55,7 +55,7 @@ func (a *Account) AppendInUse(keys []Key) []Key {
 
 // withLogins returns the registrations as an Engine would have stored them
 // after the logins in f.
-func (a *Account) withLogins(f *Facts) []Registration {
+func (a *accountState) withLogins(f *Facts) []Registration {
 	rs := a.Registrations()
 	if f.LoggedIn == nil {
 		return rs
@@ -68,7 +68,7 @@ func (a *Account) withLogins(f *Facts) []Registration {
 
 // appendInUse appends the registrations of the sessions that do not hibernate,
 // unless rs has them.
-func (a *Account) appendInUse(rs []*registration, sessions []*session) []*registration {
+func (a *accountState) appendInUse(rs []*registration, sessions []*session) []*registration {
 	for _, s := range sessions {
 		if s.hibernated() {
 			continue
@@ -87,7 +87,7 @@ func (a *Account) appendInUse(rs []*registration, sessions []*session) []*regist
 
 // isInDanger reports whether r would be evicted before a registration that is
 // not in use, and its account has more than half of its limit.
-func (a *Account) isInDanger(r *registration, inUse []*registration, now time.Time) bool {
+func (a *accountState) isInDanger(r *registration, inUse []*registration, now time.Time) bool {
 	rivals := 0
 	isOvertaken := false
 	for _, o := range a.regs {

@@ -13,7 +13,7 @@ import (
 
 // deriveHashKey derives the key for the account's hashes from seed, unless the
 // account has a key. Two states with the same key can be merged fully.
-func (a *Account) deriveHashKey(seed seen.Key) {
+func (a *accountState) deriveHashKey(seed seen.Key) {
 	if a.hashKey == (seen.Key{}) {
 		swapped := seen.Key{seed[1], seed[0]}
 		a.hashKey = seen.Key{seed.Hash(a.name), swapped.Hash(a.name)}
@@ -25,7 +25,7 @@ func (a *Account) deriveHashKey(seed seen.Key) {
 //
 // If both states have hashes, and their keys differ, adopt takes only the
 // pending notifications. Later events cannot withdraw these.
-func (a *Account) adopt(old *Account, now time.Time, eff *Effects) (mustRead bool) {
+func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mustRead bool) {
 	if old.hashKey != (seen.Key{}) && !a.usesHashKey() {
 		a.hashKey = old.hashKey
 	}
@@ -57,7 +57,7 @@ func (a *Account) adopt(old *Account, now time.Time, eff *Effects) (mustRead boo
 }
 
 // usesHashKey reports whether anything depends on a.hashKey.
-func (a *Account) usesHashKey() bool {
+func (a *accountState) usesHashKey() bool {
 	if c := a.chats; c != nil && len(c.calls)+len(c.written)+len(c.drafted) > 0 {
 		return true
 	}
@@ -67,7 +67,7 @@ func (a *Account) usesHashKey() bool {
 }
 
 // adoptChats takes each list of old that a lacks. old can be nil.
-func (a *Account) adoptChats(old *chatMemory) {
+func (a *accountState) adoptChats(old *chatMemory) {
 	if old == nil {
 		return
 	}
@@ -103,7 +103,7 @@ func (r *registration) adoptMemory(o *registration, p *Policy, eff *Effects) {
 }
 
 // adoptPending moves what is still to be sent from o to r.
-func (a *Account) adoptPending(r, o *registration, now time.Time, eff *Effects) {
+func (a *accountState) adoptPending(r, o *registration, now time.Time, eff *Effects) {
 	if o.hasMissing() {
 		for _, s := range o.missing.stanzas {
 			a.expectEvent(r, &s.Stanza, a.fingerprint(&s.Stanza), now)
@@ -132,7 +132,7 @@ type answer struct {
 }
 
 // answerIn returns ev as an answer, if it is one.
-func (a *Account) answerIn(ev Event, now time.Time) (_ answer, ok bool) {
+func (a *accountState) answerIn(ev Event, now time.Time) (_ answer, ok bool) {
 	switch ev := ev.(type) {
 	case Displayed:
 		return answer{ev, now}, ev.UpTo != ""
@@ -155,7 +155,7 @@ func withoutXML(st Stanza) Stanza {
 
 // repeatAnswer applies an answer that another state of the account has seen. If
 // it names no message, it reads only those that came at least a second earlier.
-func (a *Account) repeatAnswer(an answer, now time.Time, eff *Effects) {
+func (a *accountState) repeatAnswer(an answer, now time.Time, eff *Effects) {
 	switch ev := an.event.(type) {
 	case Displayed:
 		a.handleDisplayed(ev, now, eff)

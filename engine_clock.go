@@ -77,7 +77,7 @@ func withCallSent(st Stanza, sent time.Time) Stanza {
 
 // accountSkew returns how far the system clock is ahead of the times in a
 // Notification. The accounts of a cluster use a system clock themselves.
-func (d *Dispatcher) accountSkew() time.Duration {
+func (d *dispatcher) accountSkew() time.Duration {
 	if d.engine == nil {
 		return 0
 	}

@@ -88,11 +88,11 @@ func TestNotBeforeWithSkew(t *testing.T) {
 func TestNotBeforeWithSkewInCluster(t *testing.T) {
 	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
 		want := time.Now().Add(30 * time.Minute)
-		d, err := NewDispatcher(Config{
+		d, err := newClusterDispatcher(Config{
 			Host:      "example.com",
 			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
 			Veto:      delayingVeto(func(*Notification) time.Time { return want }),
-		}, struct{ Accounts }{})
+		}, struct{ clusterAccounts }{})
 		require.NoError(t, err)
 		d.wall = d.wall.Add(-skew)
 		reply := d.vetoPublish(t.Context(), &Notification{Account: testAccount})

@@ -18,14 +18,14 @@ const (
 
 // expectPings is called when a publish has succeeded, and its ping was
 // answered. The answer alone is not enough, because a server answers in place
-// of a push service that is down. Dispatcher.mu must be held.
+// of a push service that is down. dispatcher.mu must be held.
 func (q *serviceQueue) expectPings(now time.Time) {
 	q.expectsPingsUntil = toInstant(now.Add(expectPingsFor))
 	q.keepUntil = max(q.keepUntil, q.expectsPingsUntil)
 }
 
 // doubtPings is called when a publish of Push 2.0 has ended without any answer.
-// Dispatcher.mu must be held.
+// dispatcher.mu must be held.
 func (q *serviceQueue) doubtPings(now time.Time) {
 	q.expectsPingsUntil = min(q.expectsPingsUntil, toInstant(now.Add(missPingsFor)))
 }

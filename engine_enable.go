@@ -73,7 +73,7 @@ func (e *Engine) queueEnable(en *entry, j *enableJob) {
 		return
 	}
 	b := en.ensureBacklog()
-	// The Account does not know a session whose SessionOpen is deferred.
+	// The account does not know a session whose SessionOpen is deferred.
 	if j.ev.Node == Push2Node {
 		j.ev.Node += strings.TrimPrefix(en.deferredClient(j.ev.Session.ID), "/")
 	}

@@ -36,7 +36,7 @@ func (l *answerLog) setRecording(on bool) {
 }
 
 // record adds ev to the log if it is an answer of the account a.
-func (l *answerLog) record(a *Account, ev Event, now time.Time) {
+func (l *answerLog) record(a *accountState, ev Event, now time.Time) {
 	if !l.isRecording.Load() {
 		return
 	}

@@ -44,7 +44,7 @@ func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
 }
 
 // storeLogins writes to the Store which disabled registrations are tried once
-// more because of the effects eff (see Account.allowTryAtLogin).
+// more because of the effects eff (see accountState.allowTryAtLogin).
 //
 // If a session has ended before the registrations were read, storeLogins starts
 // to read them, unless the Store is failing or busy. The device then gets its
@@ -65,8 +65,8 @@ func (e *Engine) storeLogins(en *entry, eff *Effects) {
 	}
 }
 
-// storeOverdueLogins writes the result of Account.overdueLogins to the Store. A
-// registration has at most one unwritten login.
+// storeOverdueLogins writes the result of accountState.overdueLogins to the
+// Store. A registration has at most one unwritten login.
 func (e *Engine) storeOverdueLogins(en *entry, closed []*session) {
 	if !en.isNearLimit() || en.fresh.restored {
 		return

@@ -13,7 +13,6 @@ import (
 	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/namemap"
-	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/setting"
 	"github.com/xmpp-push/push/internal/summary"
 	"github.com/xmpp-push/push/internal/token"
@@ -134,7 +133,7 @@ func (e *Engine) logSlipOfRemoval(ctx context.Context, d *Decision) {
 	if d.Detail == "" {
 		return
 	}
-	if len(d.Changes) > 0 || probe.HasBothSpellings(ctx) || e.isHarmlessSpelling(d.Account) {
+	if len(d.Changes) > 0 || hasBothSpellings(ctx) || e.isHarmlessSpelling(d.Account) {
 		d.Detail = ""
 	}
 	e.logSlip(d)

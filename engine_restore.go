@@ -184,7 +184,7 @@ func (e *Engine) restoreUnseen(ctx context.Context, s *shelf, limit time.Duratio
 // fetched.
 func (e *Engine) restoreOne(k Kept, from *shelf) {
 	now := e.now()
-	a, err := RestoreAccount(k.Account, e.policy.Load(), k.State)
+	a, err := restoreAccount(k.Account, e.policy.Load(), k.State)
 	if err != nil {
 		const message = "push: stored notifications of an account cannot be read"
 		e.warnInBackground(message, k.Account, err)

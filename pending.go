@@ -58,7 +58,7 @@ import (
 
 // Next returns when to call Due. Zero means never. The result can change with
 // every call of Handle, Due, Begin and End.
-func (a *Account) Next() time.Time {
+func (a *accountState) Next() time.Time {
 	var next time.Time
 	var share shareCounter
 	for i, r := range a.regs {
@@ -97,7 +97,7 @@ func (a *Account) Next() time.Time {
 // the reply and call End with Reply{Missing: true}. Or the caller may continue
 // to wait. After End, Due returns the registration again. The next notification
 // then includes the stanzas of the unanswered one too.
-func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
+func (a *accountState) Due(now time.Time, keys []Key, e *Effects) []Key {
 	e = e.orNew()
 	for _, s := range a.sessions {
 		if at := s.nextWakeUp(); at != 0 && toInstant(now) >= at {
@@ -132,7 +132,7 @@ func (a *Account) Due(now time.Time, keys []Key, e *Effects) []Key {
 // nothing to send, because the notification was dropped, or because the
 // registration was removed or disabled (rule R12). Begin adds dropped
 // notifications to e.
-func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
+func (a *accountState) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	e = e.orNew()
 	r := a.find(k)
 	if r == nil || !a.prepareWaiting(r, now, e) {
@@ -155,7 +155,7 @@ func (a *Account) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 // End records the reply to the notification that Begin returned for k. It adds
 // the consequences to e: a registration that was disabled or enabled again,
 // notifications that were dropped, and how long the host should keep sessions.
-func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
+func (a *accountState) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 	e = e.orNew()
 	if a.isRemovedInFlight(k) {
 		return a.endRemoved(k, reply, now, e)
@@ -205,7 +205,7 @@ func (a *Account) End(k Key, reply Reply, now time.Time, e *Effects) Result {
 // already accepted is published twice. Without Interrupted, a notification that
 // the push service had not accepted would be lost. Pending retries are sent at
 // once too.
-func (a *Account) Interrupted(now time.Time, e *Effects) {
+func (a *accountState) Interrupted(now time.Time, e *Effects) {
 	e = e.orNew()
 	for _, f := range slices.Clone(a.rareFields().replaced) {
 		a.End(f.key, Reply{Missing: true}, now, e)
@@ -223,7 +223,7 @@ func (a *Account) Interrupted(now time.Time, e *Effects) {
 
 // wakeBeforeExpiry schedules a silent wake-up, so that the client resumes the
 // session s before it expires (Policy.WakeBefore).
-func (a *Account) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
+func (a *accountState) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
 	late := now.Sub(s.wakeAt.Time()).Truncate(time.Minute) // as after a restart
 	s.wakeAt = 0
 	if a.policy.traits(s.bound).Loud || !s.needsWakeUp(a.policy) {
@@ -241,7 +241,7 @@ func (a *Account) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
 
 // dropExpired drops waiting stanzas that are too old. If a call can no
 // longer ring, the device is notified of a missed call instead.
-func (a *Account) dropExpired(r *registration, now time.Time, e *Effects) {
+func (a *accountState) dropExpired(r *registration, now time.Time, e *Effects) {
 	p := &r.pace
 	for i := range p.waiting {
 		p.waiting[i].deleteExpiredContent(toInstant(now), a.policy)
@@ -262,7 +262,7 @@ func (a *Account) dropExpired(r *registration, now time.Time, e *Effects) {
 
 // prepareWaiting drops the waiting stanzas of r that must not be sent. It
 // reports whether any are left that can be sent now.
-func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) bool {
+func (a *accountState) prepareWaiting(r *registration, now time.Time, e *Effects) bool {
 	p := &r.pace
 	if !p.leaveQueue(a.isDelayed(r, now)) {
 		return false
@@ -291,7 +291,7 @@ func (a *Account) prepareWaiting(r *registration, now time.Time, e *Effects) boo
 }
 
 // describeFlight sets n to the notification that r has in flight.
-func (a *Account) describeFlight(r *registration, n *Notification) {
+func (a *accountState) describeFlight(r *registration, n *Notification) {
 	p := &r.pace
 	*n = Notification{
 		Account:  a.name,
@@ -333,7 +333,7 @@ func (a *Account) describeFlight(r *registration, n *Notification) {
 // sending. It returns zero if the notification must not be sent any more. The
 // argument began is the time of Begin. Since then, the registration may have
 // been removed or disabled (rule R12), and a stanza may have expired.
-func (a *Account) wantedFor(k Key, began, now time.Time) time.Duration {
+func (a *accountState) wantedFor(k Key, began, now time.Time) time.Duration {
 	r := a.find(k)
 	if r == nil || a.isRemovedInFlight(k) {
 		return 0

@@ -20,7 +20,8 @@ import (
 //   - The user was recently active on another device (Policy.Grace).
 //   - The user does not want to be disturbed.
 //
-// The last two depend on her sessions, so Account.quietWait computes the end.
+// The last two depend on her sessions, so accountState.quietWait computes the
+// end.
 type quietTime struct {
 	notBefore  instant       // the end of a delay by the host or a restart, or zero
 	grace      time.Duration // the shortest grace period of the waiting stanzas
@@ -39,7 +40,7 @@ const never = instant(math.MaxInt64)
 // quietWait returns the quiet time of r's device, even if a call is waiting,
 // which would skip it. It checks the reasons each time, so the quiet time
 // ends when they no longer apply.
-func (a *Account) quietWait(r *registration) (w wait) {
+func (a *accountState) quietWait(r *registration) (w wait) {
 	q := &r.pace.quiet
 	if q.waived {
 		return wait{}
@@ -57,7 +58,7 @@ func (a *Account) quietWait(r *registration) (w wait) {
 // It does not if the client has asked for notifications while the user is away.
 // Siskin's switch for that option reads "When in Away/XA/DND state" (siskin-im
 // issue 11).
-func (a *Account) mustNotDisturb(r *registration) bool {
+func (a *accountState) mustNotDisturb(r *registration) bool {
 	if a.policy.IgnoreDoNotDisturb || wantsAway(r.Wishes) {
 		return false
 	}
@@ -72,7 +73,7 @@ func (a *Account) mustNotDisturb(r *registration) bool {
 
 // graceEnd returns when the user will have been inactive on her other devices
 // for the grace period, or zero.
-func (a *Account) graceEnd(r *registration) (end instant) {
+func (a *accountState) graceEnd(r *registration) (end instant) {
 	grace := a.currentGrace(r)
 	if grace == 0 {
 		return 0
@@ -91,7 +92,7 @@ func (a *Account) graceEnd(r *registration) (end instant) {
 // far as the policy or the client still asks for it. The operator may have
 // shortened Policy.Grace since the stanzas arrived, with or without a restart.
 // Each activity of the user would otherwise renew the old period.
-func (a *Account) currentGrace(r *registration) time.Duration {
+func (a *accountState) currentGrace(r *registration) time.Duration {
 	original := r.pace.quiet.grace
 	if r.pace.keyOnly && r.IsPush2() { // the client's periods have not been read yet
 		return original

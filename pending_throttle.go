@@ -13,10 +13,10 @@ import (
 //
 //	wait     follows                               length
 //	pause    each publish                          ServiceTraits.Interval
-//	retry    a failure, such as a timeout          Account.retryWait
-//	block    an error that blames the device       Account.retryWait
-//	hold     such an error that drops the alert    Account.retryWait
-//	service  policy-violation after another error  Account.temporaryBlock
+//	retry    a failure, such as a timeout          accountState.retryWait
+//	block    an error that blames the device       accountState.retryWait
+//	hold     such an error that drops the alert    accountState.retryWait
+//	service  policy-violation after another error  accountState.temporaryBlock
 //
 // The last one outwaits a service block, during which the push service refuses
 // the device. The next publish begins when its waits are over. Nothing
@@ -36,7 +36,7 @@ import (
 // An enable that ends a block or a hold also ends the pause. There is no pause
 // before a call, or after a publish that was too big or that the host has
 // delayed. A retry that ends within the pause counts as a block.
-// Account.limitRetryWait says how far a recent alert shortens a wait.
+// accountState.limitRetryWait says how far a recent alert shortens a wait.
 // Engine.Close usually does not flush after an error reply; see flushOptions.
 //
 // The throttle keeps deadlines, instead of computing them from the waiting
@@ -187,7 +187,7 @@ const newAlertWait = 150 * time.Second
 //
 // Limit: If no reply has shown a service block yet, an early try can meet that
 // block and lengthen it.
-func (a *Account) limitRetryWait(r *registration, minWait time.Duration) {
+func (a *accountState) limitRetryWait(r *registration, minWait time.Duration) {
 	newest := r.pace.waiting.latestAlert()
 	if newest == 0 || !a.mayRetryEarly(r) {
 		return
@@ -206,7 +206,7 @@ func (a *Account) limitRetryWait(r *registration, minWait time.Duration) {
 }
 
 // mayRetryEarly reports whether a recent alert may shorten the wait of r.
-func (a *Account) mayRetryEarly(r *registration) bool {
+func (a *accountState) mayRetryEarly(r *registration) bool {
 	switch t := &r.pace.throttle; {
 	case t.lastPublish == 0: // the publish was inherited, and its wait is short
 		return false
@@ -281,7 +281,7 @@ func (t *throttle) recordNewToken() {
 }
 
 // This part counts the tries and the failures. They determine the length of the
-// next wait; see Account.retryWait.
+// next wait; see accountState.retryWait.
 
 // undoPublish takes back the try and the pause of a publish that was not sent.
 func (t *throttle) undoPublish() {

@@ -11,8 +11,8 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file finds out which messages the user has read. Account.markRead then
-// cancels their notifications.
+// This file finds out which messages the user has read. accountState.markRead
+// then cancels their notifications.
 
 // A readSign shows that the user has read a chat. A marker names the last
 // message that she has read. A message of her own names none, and reads those
@@ -133,7 +133,7 @@ func (ap *applier) placeOf(st *Stanza, i int) signPlace {
 }
 
 // handleOwn handles a message that the user has sent, or its carbon copy.
-func (a *Account) handleOwn(st *Stanza, place signPlace, now time.Time, e *Effects) {
+func (a *accountState) handleOwn(st *Stanza, place signPlace, now time.Time, e *Effects) {
 	session := a.sessionOf(addr.Resource(st.From))
 	if session != nil && !st.isAutomatic() {
 		session.markActive(now)
@@ -183,7 +183,7 @@ func (ap *applier) handleReflection(st *Stanza, e *Effects) {
 // handleDisplayed does the same as markRead, but takes the address of the chat
 // in the form that clients publish. For private messages in a room, this is the
 // occupant's full JID (XEP-0490 §4.1).
-func (a *Account) handleDisplayed(ev Displayed, now time.Time, e *Effects) Reason {
+func (a *accountState) handleDisplayed(ev Displayed, now time.Time, e *Effects) Reason {
 	chat := addr.Spelled(ev.Chat)
 	bare := addr.Bare(chat)
 	isOccupant := a.hasRecent(chat) || a.isRoom(bare) || a.hasMissingIn(chat)
@@ -198,7 +198,7 @@ func (a *Account) handleDisplayed(ev Displayed, now time.Time, e *Effects) Reaso
 // marker for the message upTo to the given address. Usually that is the address
 // itself. But if a room has sent the message, and the address can be the user's
 // own address in that room, the result is the room (see isPrivateMarker).
-func (a *Account) markedChat(address, upTo string, now time.Time) string {
+func (a *accountState) markedChat(address, upTo string, now time.Time) string {
 	room, nick, _ := strings.Cut(address, "/")
 	if nick == "" || upTo == "" {
 		return address

@@ -125,7 +125,7 @@ func (s *Session) dueTime(st *push.Stanza, now time.Duration) time.Duration {
 	timeout := s.account.host.ackTimeout()
 	switch {
 	// The Engine notifies after two seconds, unless it mistakes the message for
-	// an equal one; see push.Account.Overdue.
+	// an equal one; see inside.Account.Overdue.
 	case s.disconnected:
 		return now + maxMessageDelay + time.Second
 	// Servers hold a room's messages back for inactive clients (XEP-0352).

@@ -7,7 +7,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // This file lets a removal find its devices, however the server spells the
@@ -49,7 +49,7 @@ func (h *Host) decide(ctx context.Context, ev push.Event) (push.Decision, error)
 	if prepared == nil {
 		return h.engine.Handle(ctx, ev)
 	}
-	ctx = probe.WithBothSpellings(hostcall.OrBackground(ctx))
+	ctx = inside.Push.WithBothSpellings(hostcall.OrBackground(ctx))
 	given, givenErr := h.engine.Handle(ctx, ev)
 	d, err := h.engine.Handle(ctx, prepared)
 	if errors.Is(err, push.ErrMisuse) { // the server has not raised this event

@@ -7,8 +7,8 @@ import (
 
 	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/line"
-	"github.com/xmpp-push/push/internal/probe"
 )
 
 // This file decides when the work of an account runs.
@@ -75,7 +75,7 @@ const (
 // memory. The accounts that need no Store then have a line of their own.
 func (s *scheduler) startWorker(a *accountState, slot *line.Task, isCall bool) {
 	l := &s.workers
-	if !s.host.isCluster() && probe.OvertakesReads(s.host.local, a.jid) {
+	if !s.host.isCluster() && inside.Push.OvertakesReads(s.host.local, a.jid) {
 		l = &s.express
 	}
 	slot.Turn = workerTurn

@@ -7,7 +7,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // This file shows that the Store cannot decode the devices of an account, for
@@ -58,7 +58,11 @@ func (p *Handler) knownUnreadable() []string {
 	if h := p.cfg.History; h != nil {
 		return h.unreadableAccounts()
 	}
-	if name := probe.LastUnreadable(p.cfg.Engine); name != "" {
+	e := inside.Push.EngineOf(p.cfg.Engine)
+	if e == nil {
+		return nil
+	}
+	if name := inside.Push.LastUnreadable(e); name != "" {
 		return []string{name}
 	}
 	return nil

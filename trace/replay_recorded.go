@@ -8,6 +8,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/redact"
 )
 
@@ -313,7 +314,7 @@ func (r *Replay) withoutFalseEchoes(a *account, rec *Record, facts push.Facts) p
 		return rec.Event
 	}
 	snapshot, _ := a.MarshalBinary() // never fails
-	trial, err := push.RestoreAccount(a.name, &r.recordedPolicy, snapshot)
+	trial, err := inside.RestoreAccount(a.name, &r.recordedPolicy, snapshot)
 	if err != nil {
 		return rec.Event
 	}

@@ -6,15 +6,17 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/internal/inside/door"
 )
 
-// This file connects the owners to the node's push.Dispatcher, which publishes.
+// This file connects the owners to the node's inside.Dispatcher, which
+// publishes.
 
-// accounts implements push.Accounts. Its methods wait for a task of the
-// account's partition.
+// accounts implements clusterAccounts of package push. Its methods wait for a
+// task of the account's partition.
 type accounts struct{ node *Node }
 
-// An attempt is a publish between Accounts.Begin and Accounts.End.
+// An attempt is a publish between accounts.Begin and accounts.End.
 type attempt struct {
 	epoch uint64 // of the owner that has begun the publish
 	// began is the argument of Begin. It is nil once it was called.
@@ -61,7 +63,7 @@ func (l *localPartition) cancelAttempts() {
 }
 
 // View calls f with the account, unless this node has lost its partition.
-func (as accounts) View(account string, f func(*push.Account, time.Time)) {
+func (as accounts) View(account string, f func(door.Account, time.Time)) {
 	l := as.node.partitionOf(account)
 	l.run(func() {
 		if s := l.owner.State(); s != nil {
@@ -72,7 +74,7 @@ func (as accounts) View(account string, f func(*push.Account, time.Time)) {
 
 // End passes the reply to the owner, if that owner has begun the publish.
 func (as accounts) End(account string, k push.Key, reply push.Reply,
-	ended func(*push.Account, push.Result, time.Time)) {
+	ended func(door.Account, push.Result, time.Time)) {
 	l := as.node.partitionOf(account)
 	ref := partition.Ref{Account: account, Key: k}
 	l.node.counts.publishing.Add(-1)

@@ -1,11 +1,11 @@
-// Package accountsize measures the lists in a push.Account, for tests of their
-// limits.
+// Package accountsize measures the lists in a inside.Account, for tests of
+// their limits.
 package accountsize
 
 import (
 	"reflect"
 
-	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/seen"
 )
 
@@ -20,7 +20,7 @@ type Sizes struct {
 }
 
 // Of returns the largest sizes among the registrations of an account.
-func Of(a *push.Account) (s Sizes) {
+func Of(a inside.Account) (s Sizes) {
 	for _, r := range privateField(reflect.ValueOf(a), "regs").Seq2() {
 		notified := privateField(r, "notified").Interface().(seen.Memory)
 		s.Marks = max(s.Marks, notified.Len())

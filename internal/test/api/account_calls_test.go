@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -22,7 +23,7 @@ func TestAccountHandleAllocs(t *testing.T) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	session := SessionID{Account: account, ID: "1"}
 	key := Key{Service: "push.example.net", Node: "n1"}
-	a := NewAccount(account, &Policy{AlertReactions: true}, nil)
+	a := inside.NewAccount(account, &Policy{AlertReactions: true}, nil)
 	a.Handle(SessionOpen{Session: session, JID: account + "/phone"}, Facts{Now: now}, nil)
 	a.Handle(PushEnable{Session: session, Key: key, Wishes: &wishes.Wishes{IgnoreUnknown: true}},
 		Facts{Now: now}, nil)
@@ -58,7 +59,7 @@ func TestAccountHandleAllocs(t *testing.T) {
 func TestContactMemoryIsBounded(t *testing.T) {
 	const account = "juliet@example.com"
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	a := NewAccount(account, nil, []Registration{
+	a := inside.NewAccount(account, nil, []Registration{
 		{Account: account, Key: Key{Service: "push.example.net", Node: "n1"},
 			Wishes: &wishes.Wishes{IgnoreUnknown: true}},
 	})
@@ -90,7 +91,7 @@ func callStanza(id string, content Content, action CallAction) Stanza {
 // TestCallStartIsForgotten checks that an account with a session remembers a
 // call for RememberFor plus MaxResume, and no longer.
 func TestCallStartIsForgotten(t *testing.T) {
-	a := NewAccount(juliet, &Policy{RememberFor: time.Minute, MaxResume: time.Hour}, nil)
+	a := inside.NewAccount(juliet, &Policy{RememberFor: time.Minute, MaxResume: time.Hour}, nil)
 	f := Facts{Now: newYear}
 	a.Handle(SessionOpen{Session: phoneSession}, f, nil)
 	call := callStanza("m1", ContentCall, CallPropose)
@@ -159,7 +160,7 @@ func TestMessagesDoNotPushOutCall(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	match := wishes.Match{Profile: wishes.MatchImportant, Send: new(wishes.WebPush)}
 	w := &wishes.Wishes{Push2: &wishes.Push2{Matches: []wishes.Match{match}}}
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
 
 	call := incoming("call")
 	a.Handle(Offline{Account: juliet, Stanza: call}, Facts{Now: now}, nil)
@@ -192,7 +193,7 @@ func TestMissedCallWithoutID(t *testing.T) {
 
 // A call without a caller and without an ID must leave a readable snapshot.
 func TestSnapshotOfNamelessCall(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("phone"))
+	a := inside.NewAccount(juliet, nil, registered("phone"))
 	call := incoming("m1")
 	call.From = ""
 	call.Details = &Details{Call: new(Call)}
@@ -200,6 +201,6 @@ func TestSnapshotOfNamelessCall(t *testing.T) {
 	a.Due(newYear.Add(time.Hour), nil, nil) // the call is missed
 	state, err := a.MarshalBinary()
 	require.NoError(t, err)
-	_, err = RestoreAccount(juliet, nil, state)
+	_, err = inside.RestoreAccount(juliet, nil, state)
 	assert.NoError(t, err)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -49,7 +50,7 @@ func bytesHeldBy(v any) int {
 }
 
 // notifyPhoneOf stores a stanza offline, and sends its notification to phone.
-func notifyPhoneOf(t *testing.T, a *Account, st Stanza, now time.Time) {
+func notifyPhoneOf(t *testing.T, a inside.Account, st Stanza, now time.Time) {
 	t.Helper()
 	a.Handle(Offline{Account: juliet, Stanza: st}, Facts{Now: now}, nil)
 	require.Equal(t, []Key{phone}, a.Due(now, nil, nil))
@@ -61,7 +62,7 @@ func notifyPhoneOf(t *testing.T, a *Account, st Stanza, now time.Time) {
 // TestPruneFreesChatAnswers checks that the host's answers take no memory once
 // they are older than Policy.AskAgain.
 func TestPruneFreesChatAnswers(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("phone"))
+	a := inside.NewAccount(juliet, nil, registered("phone"))
 	before := bytesHeldBy(a)
 	muted := ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyNever}}}
 	for i := range 10 {
@@ -78,7 +79,7 @@ func TestPruneFreesChatAnswers(t *testing.T) {
 // quiet one after both have forgotten their messages.
 func TestPruneFreesNotifiedMessages(t *testing.T) {
 	sizeAfter := func(messages int) int {
-		a := NewAccount(juliet, nil, registered("phone"))
+		a := inside.NewAccount(juliet, nil, registered("phone"))
 		now := newYear
 		for i := range messages {
 			notifyPhoneOf(t, a, fromRomeo(i), now)
@@ -93,7 +94,7 @@ func TestPruneFreesNotifiedMessages(t *testing.T) {
 // TestPruneForgetsOldChat checks that an account forgets the chat of an old
 // message, and keeps that of a new one.
 func TestPruneForgetsOldChat(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("phone"))
+	a := inside.NewAccount(juliet, nil, registered("phone"))
 	for i := range 20 {
 		at := newYear.Add(time.Duration(i) * time.Second)
 		notifyPhoneOf(t, a, chatting(i, "romeo@example.net"), at)
@@ -112,7 +113,7 @@ func TestPruneForgetsOldChat(t *testing.T) {
 // TestChatAnswerMentionsOnce checks that ChatInfo.Mentioned applies only to the
 // stanza for which the host has said it. The rest of the answer is reused.
 func TestChatAnswerMentionsOnce(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("phone"))
+	a := inside.NewAccount(juliet, nil, registered("phone"))
 	answer := ChatAnswer{
 		Chat:     "verona@rooms.example.net",
 		ChatInfo: ChatInfo{Nick: "juliet", Public: FactYes, Mentioned: FactYes},
@@ -129,7 +130,7 @@ func TestChatAnswerMentionsOnce(t *testing.T) {
 // TestChatStatesDoNotDisplaceMessages checks that the user can read a chat up
 // to a message that has notified nobody, however many chat states follow it.
 func TestChatStatesDoNotDisplaceMessages(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("phone"))
+	a := inside.NewAccount(juliet, nil, registered("phone"))
 	notifyPhoneOf(t, a, fromRomeo(0), newYear)
 	mute := func(*Registration, Stanza) string { return "muted" }
 	a.Handle(Offline{Account: juliet, Stanza: fromRomeo(1)}, Facts{Now: newYear, Veto: mute}, nil)
@@ -149,7 +150,7 @@ func TestChatStatesDoNotDisplaceMessages(t *testing.T) {
 func TestCallEndWithoutDetailsKeepsStranger(t *testing.T) {
 	rs := registered("phone")
 	rs[0].Wishes = &wishes.Wishes{IgnoreUnknown: true}
-	a := NewAccount(juliet, nil, rs)
+	a := inside.NewAccount(juliet, nil, rs)
 	end := Stanza{ID: "c1", From: juliet + "/s1", To: "tybalt@example.net", Content: ContentCallEnd}
 	a.Handle(ArchiveAdded{Account: juliet, Stanza: end}, Facts{Now: newYear}, nil)
 

@@ -8,13 +8,14 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // One sender's drafts do not make the account forget those of another, and the
 // drafts of many senders need only a limited memory.
 func TestDraftsAreBounded(t *testing.T) {
 	f := Facts{Now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}
-	a := NewAccount(juliet, nil, []Registration{
+	a := inside.NewAccount(juliet, nil, []Registration{
 		{Account: juliet, Key: Key{Service: "push.example.net", Node: "n1"}},
 	})
 	correct := func(from, target string, isDraft bool) (d Decision) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -46,7 +47,7 @@ func TestHandleIncompleteStanzas(t *testing.T) {
 		for _, d := range details {
 			for i, from := range slices.Concat(froms, froms) {
 				policy := policies[i%len(policies)]
-				a := NewAccount(juliet, policy, rs) // the account knows no chat
+				a := inside.NewAccount(juliet, policy, rs) // the account knows no chat
 				s := SessionID{Account: juliet, ID: "s1"}
 				var dec Decision
 				now := newYear
@@ -84,7 +85,7 @@ func TestHandleIncompleteStanzas(t *testing.T) {
 				}
 				data, err := a.MarshalBinary()
 				require.NoError(t, err)
-				_, err = RestoreAccount(juliet, policy, data)
+				_, err = inside.RestoreAccount(juliet, policy, data)
 				require.NoError(t, err)
 			}
 		}
@@ -104,7 +105,7 @@ func chatting(i int, chat string) Stanza {
 // TestChatAnswersAreBounded checks that an account remembers the host's answers
 // for at most 64 chats, and forgets them all when there are more.
 func TestChatAnswersAreBounded(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	var d Decision
 	asks := func(i int) bool {
 		f := Facts{Now: newYear}
@@ -134,7 +135,7 @@ func TestChatAnswersAreBounded(t *testing.T) {
 // TestOutdatedChatAnswer checks that an answer to a question from before a
 // change is only used for its own event.
 func TestOutdatedChatAnswer(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	var d Decision
 	f := Facts{Now: newYear}
 	ev := Offline{Account: juliet, Stanza: chatting(1, "romeo@example.net")}
@@ -153,7 +154,7 @@ func TestOutdatedChatAnswer(t *testing.T) {
 // TestStanzaWithClassIsMessage checks stanzas with a class and without a
 // content. They must be treated as messages.
 func TestStanzaWithClassIsMessage(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	var d Decision
 	for id, kind := range map[string]Kind{
 		"m1": KindMessage, "m2": KindPresence, "m3": KindIQ, "m4": KindNonza,
@@ -177,7 +178,7 @@ func TestStanzaWithClassIsMessage(t *testing.T) {
 func TestConfirmedEnableIgnoresAllowedServices(t *testing.T) {
 	var p Policy
 	require.NoError(t, p.Set("AllowedServices=push.example.org"))
-	a := NewAccount(juliet, &p, nil)
+	a := inside.NewAccount(juliet, &p, nil)
 	enable := PushEnable{Session: SessionID{Account: juliet}, Key: phone}
 	var d Decision
 	a.Handle(enable, Facts{Now: newYear}, &d)
@@ -192,7 +193,7 @@ func TestConfirmedEnableIgnoresAllowedServices(t *testing.T) {
 // TestAccountDisablesPush2OfDevice checks that a request of Push 2.0, which
 // names no push service, removes only the registration of its own device.
 func TestAccountDisablesPush2OfDevice(t *testing.T) {
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	f := Facts{Now: newYear}
 	for _, client := range []string{"phone", "tablet"} {
 		s := SessionID{Account: juliet, ID: client}
@@ -210,7 +211,7 @@ func TestAccountDisablesPush2OfDevice(t *testing.T) {
 // flight, whose reply arrives before the registrations are read. What is read
 // then is no change by another node.
 func TestFirstLoadAfterReplyReportsNoChange(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("phone"))
+	a := inside.NewAccount(juliet, nil, registered("phone"))
 	a.Handle(Offline{Account: juliet, Stanza: fromRomeo(1)}, Facts{Now: newYear}, nil)
 	require.Equal(t, []Key{phone}, a.Due(newYear, nil, nil))
 	_, ok := a.Begin(phone, newYear, nil)
@@ -218,7 +219,7 @@ func TestFirstLoadAfterReplyReportsNoChange(t *testing.T) {
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
 
-	b, err := RestoreAccount(juliet, nil, data)
+	b, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	b.End(phone, Reply{Type: "cancel", Condition: "item-not-found"}, newYear, nil)
 	var e Effects
@@ -245,7 +246,7 @@ func TestOwnStanzasInQueueAllocateNothing(t *testing.T) {
 // TestVerdictsAfterTruncation reuses a Decision whose Verdicts the host has
 // shortened. Nothing of the earlier event may show in the new Verdicts.
 func TestVerdictsAfterTruncation(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	ev := offline("m1")
 	var d Decision
 	a.Handle(ev, Facts{Now: newYear}, &d)
@@ -264,7 +265,7 @@ func TestMentionedOnlyIfNeeded(t *testing.T) {
 		st := saidInVerona("hello juliet")
 		st.Info = &ChatInfo{Nick: "juliet"}
 		var d Decision
-		a := NewAccount(juliet, p, registered("n1"))
+		a := inside.NewAccount(juliet, p, registered("n1"))
 		a.Handle(RoomMessage{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
 		require.Len(t, d.Answers.Chats, 1)
 		return d.Answers.Chats[0].Mentioned
@@ -287,7 +288,7 @@ func TestQueueAllocs(t *testing.T) {
 		"messages that have notified before": {message("m1"), message("m2")},
 		"receipts of another device":         {receipt, receipt},
 	} {
-		a := NewAccount(juliet, nil, nil)
+		a := inside.NewAccount(juliet, nil, nil)
 		f := Facts{Now: newYear}
 		var d Decision
 		a.Handle(SessionOpen{Session: phoneSession}, f, &d)

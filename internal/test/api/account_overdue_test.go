@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 
 	"github.com/xmpp-push/push/internal/test/double"
 )
@@ -165,7 +166,7 @@ func fileInTwoMessages() (file, address Stanza) {
 func TestOverdueOnce(t *testing.T) {
 	file, address := fileInTwoMessages()
 	f := Facts{Now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	for _, name := range []string{"first", "second"} {
 		session := SessionID{Account: juliet, ID: name}
 		a.Handle(SessionOpen{Session: session, JID: juliet + "/" + name}, f, nil)
@@ -202,14 +203,14 @@ func TestOverdueOnceWithoutSession(t *testing.T) {
 // these two seconds. The account must still raise the event.
 func TestSnapshotOverdue(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	for _, ev := range append(asleep[:4:4], ArchiveAdded{Account: juliet, Stanza: message("m1")}) {
 		a.Handle(ev, Facts{Now: start}, nil)
 	}
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
 	assert.NotContains(t, string(data), "wherefore", "the snapshot contains the text of a message")
-	b, err := RestoreAccount(juliet, nil, data)
+	b, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	ev, next := b.Overdue(start.Add(time.Hour))
 	assert.Nil(t, ev, "Overdue returned an event before Load")
@@ -281,7 +282,7 @@ func TestOverdueDuringRestart(t *testing.T) {
 // has returned the account. The phone must still ring.
 func TestOverdueAfterEarlyEnable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := NewAccount(juliet, nil, nil)
+		a := inside.NewAccount(juliet, nil, nil)
 		for _, ev := range asleep {
 			a.Handle(ev, Facts{Now: time.Now()}, nil)
 		}
@@ -304,7 +305,7 @@ func TestOverdueAfterEarlyEnable(t *testing.T) {
 
 // A stanza without IDs and without a sender must leave a readable snapshot.
 func TestSnapshotOfNamelessOverdue(t *testing.T) {
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	for _, ev := range asleep {
 		a.Handle(ev, Facts{Now: newYear}, nil)
 	}
@@ -312,14 +313,14 @@ func TestSnapshotOfNamelessOverdue(t *testing.T) {
 	a.Handle(ArchiveAdded{Account: juliet, Stanza: nameless}, Facts{Now: newYear}, nil)
 	state, err := a.MarshalBinary()
 	require.NoError(t, err)
-	_, err = RestoreAccount(juliet, nil, state)
+	_, err = inside.RestoreAccount(juliet, nil, state)
 	assert.NoError(t, err)
 }
 
 // TestOverdueAllocs checks that an archived message for a sleeping phone
 // allocates almost no memory.
 func TestOverdueAllocs(t *testing.T) {
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	now := time.Now()
 	var d Decision
 	for _, ev := range asleep {
@@ -339,12 +340,12 @@ func TestOverdueAllocs(t *testing.T) {
 // sleepingPhone is an account whose phone sleeps, with the current time.
 type sleepingPhone struct {
 	t       *testing.T
-	account *Account
+	account inside.Account
 	now     time.Time
 }
 
 func newSleepingPhone(t *testing.T) *sleepingPhone {
-	p := &sleepingPhone{t: t, account: NewAccount(juliet, nil, nil), now: newYear}
+	p := &sleepingPhone{t: t, account: inside.NewAccount(juliet, nil, nil), now: newYear}
 	for _, ev := range asleep {
 		p.handle(ev)
 	}

@@ -7,11 +7,12 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // wakeAndFetch lets a message notify the sleeping phone with the session s. The
 // phone fetches it, and sleeps again.
-func wakeAndFetch(a *Account, s SessionID, st Stanza, f Facts) {
+func wakeAndFetch(a inside.Account, s SessionID, st Stanza, f Facts) {
 	a.Handle(ArchiveAdded{Account: juliet, Stanza: st}, f, nil)
 	a.Handle(StanzaQueued{Session: s, Stanza: st}, f, nil)
 	for _, k := range a.Due(f.Now, nil, nil) {

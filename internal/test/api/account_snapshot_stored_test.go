@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -17,10 +18,10 @@ import (
 // testdata/snapshots/v1.bin lacks: until when a session can be resumed, how
 // sessions are used, a call, and a message that the device was notified of and
 // has not fetched.
-func asStored(t *testing.T) (*push.Account, time.Time) {
+func asStored(t *testing.T) (inside.Account, time.Time) {
 	const account = "juliet@example.com"
 	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
-	a := push.NewAccount(account, nil, nil)
+	a := inside.NewAccount(account, nil, nil)
 	n := uint64(0)
 	do := func(ev push.Event) {
 		var d push.Decision
@@ -82,7 +83,7 @@ func checkStoredAccount(t *testing.T, dir string) {
 	data, err := os.ReadFile(filepath.Join(dir, "juliet.bin"))
 	require.NoError(t, err)
 	a, now := asStored(t)
-	b, err := push.RestoreAccount(a.Status(now).Account, nil, data)
+	b, err := inside.RestoreAccount(a.Status(now).Account, nil, data)
 	require.NoError(t, err)
 	var e push.Effects
 	b.Load(a.Registrations(), now, &e)
@@ -132,7 +133,7 @@ func TestStoredRequests(t *testing.T) {
 	now := time.Date(2026, 12, 22, 12, 0, 0, 0, time.UTC)
 	key := push.Key{Service: "push.example.net", Node: "n1"}
 	phone := push.SessionID{Account: account, ID: "s1"}
-	a := push.NewAccount(account, nil, nil)
+	a := inside.NewAccount(account, nil, nil)
 	handle := func(ev push.Event) (d push.Decision) {
 		a.Handle(ev, push.Facts{Now: now}, &d)
 		return d
@@ -158,7 +159,7 @@ func TestStoredRequests(t *testing.T) {
 	testenv.Samples(t, "requests", write, func(t *testing.T, dir string) {
 		data, err := os.ReadFile(filepath.Join(dir, "juliet.bin"))
 		require.NoError(t, err)
-		b, err := push.RestoreAccount(account, nil, data)
+		b, err := inside.RestoreAccount(account, nil, data)
 		require.NoError(t, err)
 		var e push.Effects
 		b.Load(a.Registrations(), now, &e)

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -27,11 +27,11 @@ import (
 // This file tests how the state of an account is encoded and restored.
 
 // eventful returns an account whose snapshot contains all kinds of data.
-func eventful(t testing.TB) (*Account, *Policy) {
+func eventful(t testing.TB) (inside.Account, *Policy) {
 	p := &Policy{IncludeBody: true, WakeBefore: time.Hour, Delay: time.Minute, WakeForAll: true}
 	rs := append(registered("n1", "n2", "n3", "n4"),
 		Registration{Account: juliet, Key: Key{Service: "push.example.org"}, Client: "c4"})
-	a := NewAccount(juliet, p, rs)
+	a := inside.NewAccount(juliet, p, rs)
 	now := newYear
 	var d Decision
 	n := uint64(0)
@@ -80,17 +80,17 @@ func eventful(t testing.TB) (*Account, *Policy) {
 
 // compareLives passes the same events to both accounts, and compares all
 // results.
-func compareLives(t testing.TB, a, b *Account, now time.Time) {
+func compareLives(t testing.TB, a, b inside.Account, now time.Time) {
 	compareLivesBut(t, a, b, now, time.Time{})
 }
 
 // compareLivesBut is like compareLives, but b may not know since when a
 // notification has been waiting if it is older than the given time.
-func compareLivesBut(t testing.TB, a, b *Account, now, before time.Time) {
+func compareLivesBut(t testing.TB, a, b inside.Account, now, before time.Time) {
 	var d1, d2 Decision
 	s := func(n int) SessionID { return SessionID{Account: juliet, ID: fmt.Sprint("s", n)} }
 	n := uint64(1000)
-	show := func(a *Account, e *Effects) string {
+	show := func(a inside.Account, e *Effects) string {
 		st := a.Status(now)
 		if !before.IsZero() {
 			st = undated(st)
@@ -111,7 +111,7 @@ func compareLivesBut(t testing.TB, a, b *Account, now, before time.Time) {
 			if n1.Since.Before(before) {
 				n1.Since = n2.Since
 				n1.Due = n2.Due
-				*probe.Waited(&n1) = *probe.Waited(&n2)
+				inside.Push.SetWaited(&n1, inside.Push.Waited(&n2))
 			}
 			require.Equal(t, n1, n2)
 			require.Equal(t, ok1, ok2)
@@ -142,10 +142,10 @@ func compareLivesBut(t testing.TB, a, b *Account, now, before time.Time) {
 	step(Offline{Account: juliet, Stanza: Stanza{ID: "m4", Class: ClassImportant}})
 }
 
-func restored(t testing.TB, a *Account, p *Policy, now time.Time) *Account {
+func restored(t testing.TB, a inside.Account, p *Policy, now time.Time) inside.Account {
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	b, err := RestoreAccount(juliet, p, data)
+	b, err := inside.RestoreAccount(juliet, p, data)
 	require.NoError(t, err)
 	assert.False(t, b.Loaded())
 	again, err := b.AppendBinary([]byte("x"))
@@ -174,16 +174,16 @@ func TestSnapshot(t *testing.T) {
 	compareLives(t, a, b, now)
 
 	// The snapshot of an empty account is small.
-	data, err := NewAccount(juliet, nil, nil).MarshalBinary()
+	data, err := inside.NewAccount(juliet, nil, nil).MarshalBinary()
 	require.NoError(t, err)
 	assert.Less(t, len(data), 32)
-	restored(t, NewAccount(juliet, nil, nil), nil, now)
+	restored(t, inside.NewAccount(juliet, nil, nil), nil, now)
 }
 
 // TestInterrupted checks that publishes that were in flight when a process
 // ended are sent again, and no others.
 func TestInterrupted(t *testing.T) {
-	a := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1", "n2"))
+	a := inside.NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1", "n2"))
 	now := newYear
 	var d Decision
 	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
@@ -213,7 +213,7 @@ func TestInterrupted(t *testing.T) {
 // TestInterruptedWithClockAhead restores a snapshot from a process whose clock
 // was ahead. The account must not wait until that time.
 func TestInterruptedWithClockAhead(t *testing.T) {
-	a := NewAccount(juliet, &Policy{
+	a := inside.NewAccount(juliet, &Policy{
 		WakeForAll: true, Delay: time.Minute, RetryMin: time.Minute, RetryMax: time.Hour,
 	}, registered("n1", "n2"))
 	now := newYear
@@ -244,7 +244,7 @@ func TestInterruptedWithClockAhead(t *testing.T) {
 // count to zero. If the publish fails, the next one must do that, even if
 // another process sends it.
 func TestSnapshotTellRead(t *testing.T) {
-	a := NewAccount(juliet, &Policy{TellRead: true}, registered("n1"))
+	a := inside.NewAccount(juliet, &Policy{TellRead: true}, registered("n1"))
 	k := registered("n1")[0].Key
 	now := newYear
 	var d Decision
@@ -294,13 +294,13 @@ func TestSnapshotAlertWithoutChat(t *testing.T) {
 // TestSnapshotRemovedRegistrations checks that pending notifications of removed
 // or disabled registrations are dropped when an account is restored.
 func TestSnapshotRemovedRegistrations(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1", "n2", "n3"))
+	a := inside.NewAccount(juliet, nil, registered("n1", "n2", "n3"))
 	var d Decision
 	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
 		Facts{Now: newYear, Number: 7}, &d)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	b, err := RestoreAccount(juliet, nil, data)
+	b, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	assert.Zero(t, b.Next().Sub(newYear.Add(7*24*time.Hour)), "want no publish due before Load")
 	assert.Empty(t, b.Due(newYear, nil, &d.Effects))
@@ -326,7 +326,7 @@ func TestSnapshotRemovedRegistrations(t *testing.T) {
 // contains only some of them, and Load must set all.
 func TestSnapshotKeepsRegistration(t *testing.T) {
 	want := regtest.Filled(juliet)
-	b := restored(t, NewAccount(juliet, nil, []Registration{want}), nil, newYear)
+	b := restored(t, inside.NewAccount(juliet, nil, []Registration{want}), nil, newYear)
 	assert.Equal(t, []Registration{want}, b.Registrations())
 }
 
@@ -344,7 +344,7 @@ func TestRestoreAccountErrors(t *testing.T) {
 	require.NoError(t, err)
 	refused := func(data []byte, name string) {
 		t.Helper()
-		b, err := RestoreAccount(name, p, data)
+		b, err := inside.RestoreAccount(name, p, data)
 		require.ErrorIs(t, err, ErrSnapshot)
 		assert.Nil(t, b)
 	}
@@ -352,7 +352,7 @@ func TestRestoreAccountErrors(t *testing.T) {
 		refused(data[:i], juliet)
 		refused(slices.Concat(data[:i], []byte{data[i] ^ 1}, data[i+1:]), juliet)
 		// The data after the checksum is also validated separately.
-		if b, err := RestoreAccount(juliet, p, summed(data[5:i])); err == nil {
+		if b, err := inside.RestoreAccount(juliet, p, summed(data[5:i])); err == nil {
 			_, err := b.MarshalBinary()
 			require.NoError(t, err)
 		} else {
@@ -369,11 +369,11 @@ func TestRestoreAccountErrors(t *testing.T) {
 	refused(more(12, 0), juliet)          // a duplicate section
 	refused(more(200, 1, 0), juliet)      // an unknown section that must be understood
 	for tag := byte(4); tag < 20; tag++ { // unknown optional sections may be empty
-		_, err := RestoreAccount(juliet, p,
+		_, err := inside.RestoreAccount(juliet, p,
 			summed(slices.Concat(data[5:5+2+int(data[6])], []byte{tag, 0})))
 		assert.Equal(t, tag%2 == 0 || tag >= 13, err != nil, "section %d: %v", tag, err)
 	}
-	b, err := RestoreAccount(juliet, p, more(201, 1, 1, 'x'))
+	b, err := inside.RestoreAccount(juliet, p, more(201, 1, 1, 'x'))
 	require.NoError(t, err, "unknown optional section")
 	again, err := b.MarshalBinary()
 	require.NoError(t, err)
@@ -404,7 +404,7 @@ func TestStoredSnapshots(t *testing.T) {
 		data, err := os.ReadFile(f)
 		require.NoError(t, err)
 		a, p := eventful(t)
-		b, err := RestoreAccount(juliet, p, data)
+		b, err := inside.RestoreAccount(juliet, p, data)
 		require.NoError(t, err, f)
 		var e Effects
 		b.Load(a.Registrations(), now, &e)
@@ -440,7 +440,7 @@ func undated(st AccountStatus) AccountStatus {
 func TestSnapshotKeepsSince(t *testing.T) {
 	for _, inFlight := range []bool{false, true} {
 		p := &Policy{Delay: time.Minute}
-		a := NewAccount(juliet, p, registered("n1"))
+		a := inside.NewAccount(juliet, p, registered("n1"))
 		for i := range 3 {
 			at := newYear.Add(time.Duration(i) * time.Second)
 			a.Handle(Offline{
@@ -455,7 +455,7 @@ func TestSnapshotKeepsSince(t *testing.T) {
 		}
 		data, err := a.MarshalBinary()
 		require.NoError(t, err)
-		b, err := RestoreAccount(juliet, p, data)
+		b, err := inside.RestoreAccount(juliet, p, data)
 		require.NoError(t, err)
 		b.Load(a.Registrations(), now, nil)
 		b.Interrupted(now, nil)
@@ -471,19 +471,19 @@ func FuzzSnapshot(f *testing.F) {
 	data, err := a.MarshalBinary()
 	require.NoError(f, err)
 	f.Add(data[5:])
-	small, err := NewAccount(juliet, nil, registered("n1")).MarshalBinary()
+	small, err := inside.NewAccount(juliet, nil, registered("n1")).MarshalBinary()
 	require.NoError(f, err)
 	f.Add(small[5:])
 	f.Add(slices.Concat(small[5:], []byte{12, 0})) // no removed registrations
 	f.Fuzz(func(t *testing.T, data []byte) {
-		b, err := RestoreAccount(juliet, p, summed(data))
+		b, err := inside.RestoreAccount(juliet, p, summed(data))
 		if err != nil {
 			require.ErrorIs(t, err, ErrSnapshot)
 			return
 		}
 		once, err := b.MarshalBinary()
 		require.NoError(t, err)
-		c, err := RestoreAccount(juliet, p, once)
+		c, err := inside.RestoreAccount(juliet, p, once)
 		require.NoError(t, err)
 		twice, err := c.MarshalBinary()
 		require.NoError(t, err)
@@ -519,12 +519,12 @@ func BenchmarkSnapshot(b *testing.B) {
 	b.Run("restore", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
-			if _, err := RestoreAccount(juliet, p, data); err != nil {
+			if _, err := inside.RestoreAccount(juliet, p, data); err != nil {
 				b.Fatal(err)
 			}
 		}
 	})
-	phone := NewAccount(juliet, nil, registered("n1"))
+	phone := inside.NewAccount(juliet, nil, registered("n1"))
 	var d Decision
 	for i, ev := range []Event{
 		SessionOpen{Session: phoneSession},
@@ -534,7 +534,7 @@ func BenchmarkSnapshot(b *testing.B) {
 	} {
 		phone.Handle(ev, Facts{Now: newYear, Number: uint64(i)}, &d)
 	}
-	for name, a := range map[string]*Account{"eventful": a, "hibernated": phone} {
+	for name, a := range map[string]inside.Account{"eventful": a, "hibernated": phone} {
 		b.Run("append/account="+name, func(b *testing.B) {
 			b.ReportAllocs()
 			buf := make([]byte, 0, 4096)
@@ -551,7 +551,7 @@ func BenchmarkSnapshot(b *testing.B) {
 // later enables. A session that was opened later is bound, and it is the newer
 // one.
 func TestSnapshotBinding(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	var d Decision
 	s := func(n int) SessionID { return SessionID{Account: juliet, ID: fmt.Sprint("s", n)} }
 	k := Key{Service: "push.example.net", Node: "n1"}
@@ -563,7 +563,7 @@ func TestSnapshotBinding(t *testing.T) {
 	} {
 		a.Handle(ev, Facts{Now: newYear}, &d)
 	}
-	bound := func(a *Account) (ids []string) {
+	bound := func(a inside.Account) (ids []string) {
 		for _, s := range a.Status(newYear).Sessions {
 			if s.IsBound {
 				ids = append(ids, s.ID)
@@ -575,7 +575,7 @@ func TestSnapshotBinding(t *testing.T) {
 
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	b, err := RestoreAccount(juliet, nil, data)
+	b, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	b.Handle(SessionOpen{Session: s(4), Client: "c1"}, Facts{Now: newYear}, &d)
 	assert.Empty(t, d.Changes)
@@ -598,9 +598,9 @@ func TestSnapshotBinding(t *testing.T) {
 // a registration in the meantime.
 func TestSnapshotGivesNoAdvice(t *testing.T) {
 	for _, loaded := range []bool{true, false} {
-		a := OpenAccount(juliet, nil)
+		a := inside.OpenAccount(juliet, nil)
 		if loaded {
-			a = NewAccount(juliet, nil, registered("n1"))
+			a = inside.NewAccount(juliet, nil, registered("n1"))
 		}
 		var d Decision
 		s := SessionID{Account: juliet, ID: "s1"}
@@ -612,7 +612,7 @@ func TestSnapshotGivesNoAdvice(t *testing.T) {
 		}
 		data, err := a.MarshalBinary()
 		require.NoError(t, err)
-		b, err := RestoreAccount(juliet, nil, data)
+		b, err := inside.RestoreAccount(juliet, nil, data)
 		require.NoError(t, err)
 		var e Effects
 		b.Load(registered("n1"), newYear, &e)
@@ -641,7 +641,7 @@ func offlineCallStep(t *testing.T, action string) Offline {
 func TestSnapshotOvertaking(t *testing.T) {
 	p := &Policy{MinInterval: -1}
 	k := node("n1")
-	a := NewAccount(juliet, p, registered("n1"))
+	a := inside.NewAccount(juliet, p, registered("n1"))
 	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	_, ok := a.Begin(k, newYear, nil)
 	require.True(t, ok)
@@ -652,7 +652,8 @@ func TestSnapshotOvertaking(t *testing.T) {
 	now := newYear.Add(time.Second)
 	require.Equal(t, []Key{k}, a.Due(now, nil, nil))
 
-	for name, a := range map[string]*Account{"original": a, "restored": restored(t, a, p, now)} {
+	both := map[string]inside.Account{"original": a, "restored": restored(t, a, p, now)}
+	for name, a := range both {
 		assert.Empty(t, a.Due(now, nil, nil), name)
 		assert.True(t, a.End(k, Reply{Missing: true}, now, nil).Overtaken, name)
 	}
@@ -663,12 +664,12 @@ func TestSnapshotOvertaking(t *testing.T) {
 func TestSnapshotLongOutage(t *testing.T) {
 	p := &Policy{MinInterval: -1}
 	k := node("n1")
-	fail := func(a *Account, now time.Time) (wait time.Duration) {
+	fail := func(a inside.Account, now time.Time) (wait time.Duration) {
 		_, ok := a.Begin(k, now, nil)
 		require.True(t, ok)
 		return a.End(k, Reply{Missing: true}, now, nil).RetryAt.Sub(now)
 	}
-	a := NewAccount(juliet, p, registered("n1"))
+	a := inside.NewAccount(juliet, p, registered("n1"))
 	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	fail(a, newYear)
 
@@ -681,7 +682,7 @@ func TestSnapshotLongOutage(t *testing.T) {
 func TestSnapshotCallEnd(t *testing.T) {
 	for _, inFlight := range []bool{false, true} {
 		k := node("n1")
-		a := NewAccount(juliet, nil, registered("n1"))
+		a := inside.NewAccount(juliet, nil, registered("n1"))
 		a.Handle(offlineCallStep(t, "propose"), Facts{Now: newYear}, nil)
 		_, ok := a.Begin(k, newYear, nil)
 		require.True(t, ok)
@@ -705,7 +706,7 @@ func TestSnapshotCallEnd(t *testing.T) {
 // own first stanza.
 func TestSnapshotSinceOfEach(t *testing.T) {
 	k := node("n1")
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	now := newYear
 	arrive := func(id string) time.Time {
 		now = now.Add(time.Second)
@@ -731,14 +732,14 @@ func TestSnapshotUnreadableContent(t *testing.T) {
 	rs[0].Wishes = &wishes.Wishes{Encryption: &wishes.Encryption{
 		Algorithm: wishes.AES128GCM, Key: wishes.NewSecret(string(sealKey)),
 	}}
-	a := NewAccount(juliet, nil, rs)
+	a := inside.NewAccount(juliet, nil, rs)
 	a.Handle(offline("m1"), Facts{Now: newYear}, nil)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
 
 	for class, carried := range map[string]int{"important": 1, "momentous": 0} {
 		sections := bytes.Replace(data[5:], []byte("important"), []byte(class), 1)
-		b, err := RestoreAccount(juliet, nil, summed(sections))
+		b, err := inside.RestoreAccount(juliet, nil, summed(sections))
 		require.NoError(t, err, class)
 		b.Load(rs, newYear, nil)
 		n, ok := b.Begin(node("n1"), newYear, nil)
@@ -750,7 +751,7 @@ func TestSnapshotUnreadableContent(t *testing.T) {
 // A message that the host has yet to queue for a sleeping phone is in the
 // snapshot. Its text is not, neither as the body nor as part of the XML.
 func TestSnapshotOmitsXML(t *testing.T) {
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	for _, ev := range asleep {
 		a.Handle(ev, Facts{Now: newYear}, nil)
 	}
@@ -808,17 +809,17 @@ func TestEncryptedCallAfterRestart(t *testing.T) {
 // account must not wait for a second StanzaQueued.
 func TestSnapshotQueuedEarly(t *testing.T) {
 	f := Facts{Now: time.Unix(1e9, 0)}
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	for _, ev := range asleep {
 		a.Handle(ev, f, nil)
 	}
 	a.Handle(StanzaQueued{Session: phoneSession, Stanza: message("")}, f, nil)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	restored, err := RestoreAccount(juliet, nil, data)
+	restored, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	restored.Load(a.Registrations(), f.Now, nil)
-	for _, a := range []*Account{a, restored} {
+	for _, a := range []inside.Account{a, restored} {
 		a.Handle(ArchiveAdded{Account: juliet, Stanza: message("m1")}, f, nil)
 		ev, _ := a.Overdue(f.Now.Add(time.Minute))
 		require.Nil(t, ev)
@@ -830,7 +831,7 @@ func TestSnapshotQueuedEarly(t *testing.T) {
 // count as one device.
 func TestSnapshotUnknownDevices(t *testing.T) {
 	f := Facts{Now: newYear}
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	a.Handle(SessionOpen{Session: phoneSession}, f, nil)
 	a.Handle(SessionOpen{Session: laptopSession}, f, nil)
 
@@ -899,15 +900,15 @@ func inFlightSection(hash uint64) []byte {
 // TestSnapshotDamagedHead checks that the version and the checksum count even
 // if all sections can be read.
 func TestSnapshotDamagedHead(t *testing.T) {
-	data, err := NewAccount(juliet, nil, registered("n1")).MarshalBinary()
+	data, err := inside.NewAccount(juliet, nil, registered("n1")).MarshalBinary()
 	require.NoError(t, err)
 
 	newer := bytes.Clone(data)
 	newer[0]++
-	_, err = RestoreAccount(juliet, nil, newer)
+	_, err = inside.RestoreAccount(juliet, nil, newer)
 	assert.ErrorIs(t, err, ErrSnapshot, "a newer version")
 
-	_, err = RestoreAccount(juliet, nil, bytes.Replace(data, []byte("n1"), []byte("n2"), 1))
+	_, err = inside.RestoreAccount(juliet, nil, bytes.Replace(data, []byte("n1"), []byte("n2"), 1))
 	assert.ErrorIs(t, err, ErrSnapshot, "a changed byte")
 }
 
@@ -957,17 +958,17 @@ func TestSnapshotDamagedSections(t *testing.T) {
 		},
 		{"unknown class", with(lastPublish(ClassUrgent)), with(lastPublish(ClassUrgent + 1))},
 	} {
-		_, err := RestoreAccount(juliet, nil, c.good)
+		_, err := inside.RestoreAccount(juliet, nil, c.good)
 		assert.NoError(t, err, c.name)
-		_, err = RestoreAccount(juliet, nil, c.bad)
+		_, err = inside.RestoreAccount(juliet, nil, c.bad)
 		assert.ErrorIs(t, err, ErrSnapshot, c.name)
 	}
 }
 
 // restoredHandmade returns the account of a handmadeSnapshot, with its
 // registration.
-func restoredHandmade(t *testing.T, p *Policy, sections ...[]byte) *Account {
-	a, err := RestoreAccount(juliet, p, handmadeSnapshot(true, sections...))
+func restoredHandmade(t *testing.T, p *Policy, sections ...[]byte) inside.Account {
+	a, err := inside.RestoreAccount(juliet, p, handmadeSnapshot(true, sections...))
 	require.NoError(t, err)
 	a.Load(registered("n1"), newYear, nil)
 	return a

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/accountsize"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -22,7 +23,7 @@ import (
 // TestDefaultPolicy tests the limits of the default policy, which are too large
 // for the scenarios of testdata/rules.
 func TestDefaultPolicy(t *testing.T) {
-	a := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
+	a := inside.NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	var d Decision
 	offline := func(id string) bool {
 		a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: id}},
@@ -39,7 +40,7 @@ func TestDefaultPolicy(t *testing.T) {
 	assert.True(t, offline("0"))
 	assert.False(t, offline("2"))
 
-	a = NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
+	a = inside.NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	for i := range uint64(40) {
 		a.Handle(Offline{Account: juliet, Stanza: Stanza{}}, Facts{Now: newYear, Number: i}, &d)
 	}
@@ -63,7 +64,7 @@ func TestDefaultPolicy(t *testing.T) {
 // TestAccountMemoryIsBounded checks that an account's memory is limited,
 // however much happens.
 func TestAccountMemoryIsBounded(t *testing.T) {
-	a := NewAccount(juliet, &Policy{Remember: 100, WakeForAll: true}, registered("n1"))
+	a := inside.NewAccount(juliet, &Policy{Remember: 100, WakeForAll: true}, registered("n1"))
 	var d Decision
 	for i := range 10000 {
 		a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: fmt.Sprint(i)}},
@@ -112,7 +113,7 @@ func TestBackoffStaysWithinPolicy(t *testing.T) {
 		}
 		const tenYears = 10 * 365 * 24 * time.Hour
 		lowest, highest = min(lowest, tenYears), min(highest, tenYears)
-		a := NewAccount(juliet, &p, registered("n1"))
+		a := inside.NewAccount(juliet, &p, registered("n1"))
 		var d Decision
 		a.Handle(Ping{Account: juliet}, Facts{Now: newYear}, &d)
 		for try := 1; try < 200; try++ {
@@ -135,7 +136,7 @@ func TestBackoffStaysWithinPolicy(t *testing.T) {
 // TestAccountHandleCopiesEvent checks that Handle keeps no reference to the
 // event.
 func TestAccountHandleCopiesEvent(t *testing.T) {
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	var d Decision
 	options := []Field{{Var: "secret", Values: []string{"x"}}}
 	a.Handle(PushEnable{
@@ -150,7 +151,7 @@ func TestAccountHandleCopiesEvent(t *testing.T) {
 // another process. They must not notify the device again. Notifications that
 // are pending must still be sent.
 func TestAccountNotified(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1", "n2"))
+	a := inside.NewAccount(juliet, nil, registered("n1", "n2"))
 	k := Key{Service: "push.example.net", Node: "n1"}
 	var d Decision
 	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1", Class: ClassImportant}},
@@ -163,7 +164,7 @@ func TestAccountNotified(t *testing.T) {
 	assert.False(t, a.Idle(newYear.Add(10*time.Minute)),
 		"Idle() = true with a pending notification")
 
-	b := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
+	b := inside.NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	b.Notified(k, newYear, "m1")
 	assert.False(t, b.Idle(newYear.Add(10*time.Minute-1)),
 		"Idle() = true while a stanza must be remembered")
@@ -173,7 +174,7 @@ func TestAccountNotified(t *testing.T) {
 // TestAccountNotifiedOfNothingNew checks that an empty or a known ID takes no
 // room in the account's memory.
 func TestAccountNotifiedOfNothingNew(t *testing.T) {
-	a := NewAccount(juliet, &Policy{Remember: 2}, registered("phone"))
+	a := inside.NewAccount(juliet, &Policy{Remember: 2}, registered("phone"))
 	a.Notified(phone, newYear, "")
 	assert.True(t, a.Idle(newYear))
 
@@ -230,7 +231,7 @@ func TestHandleAllocs(t *testing.T) {
 	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
-	a := NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
+	a := inside.NewAccount(juliet, &Policy{WakeForAll: true}, registered("n1"))
 	var d Decision
 	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: newYear}, &d)
 	a.Handle(PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}},
@@ -271,7 +272,7 @@ func TestHandleAllocs(t *testing.T) {
 // TestHandleStanzaWithOnlyID raises an event for a message that the host could
 // not read. It may be important, so the device is woken.
 func TestHandleStanzaWithOnlyID(t *testing.T) {
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
 	var d Decision
 	a.Handle(Offline{Account: juliet, Stanza: Stanza{ID: "m1"}}, Facts{Now: time.Unix(1, 0)}, &d)
 	assert.True(t, d.Notifies(), d.Verdicts)
@@ -287,7 +288,7 @@ func TestDisplayedSkipped(t *testing.T) {
 		{Room: otherRoom, Nick: "juliet", Allow: wishes.RoomMentioned},
 		{Room: room, Nick: "juliet", Allow: wishes.RoomMentioned},
 	}}
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
 	var d Decision
 	sayIn := func(room, id, body string) {
 		st := Stanza{
@@ -350,7 +351,7 @@ func TestStatusDevice(t *testing.T) {
 		"/balcony": {Session: s, JID: juliet + "/balcony"},
 		"":         {Session: s},
 	} {
-		a := NewAccount(juliet, nil, nil)
+		a := inside.NewAccount(juliet, nil, nil)
 		a.Handle(open, Facts{Now: newYear}, nil)
 		a.Handle(PushEnable{Session: s, Key: phone}, Facts{Now: newYear}, nil)
 		status := a.Status(newYear)
@@ -362,7 +363,7 @@ func TestStatusDevice(t *testing.T) {
 
 // TestStatusSuperseded checks the status of two sessions of one device.
 func TestStatusSuperseded(t *testing.T) {
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Client: "c1"}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Client: "c1"}})
 	for _, id := range []string{"s1", "s2"} {
 		s := SessionID{Account: juliet, ID: id}
 		a.Handle(SessionOpen{Session: s, Client: "c1"}, Facts{Now: newYear}, nil)
@@ -376,7 +377,7 @@ func TestStatusSuperseded(t *testing.T) {
 // TestStatusOfPublish checks that Sent is only set while a publish is in
 // flight, and that this publish counts in Tries only when it has failed.
 func TestStatusOfPublish(t *testing.T) {
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
 	now := newYear
 	a.Handle(Offline{Account: juliet, Stanza: message("m1")}, Facts{Now: now}, nil)
 	for failed := range 2 {
@@ -398,7 +399,7 @@ func TestStatusOfPublish(t *testing.T) {
 func TestAccountStatus(t *testing.T) {
 	r := registered("n1")
 	r[0].Options = []Field{{Var: "secret", Values: []string{"s"}}}
-	a := NewAccount(juliet, nil, r)
+	a := inside.NewAccount(juliet, nil, r)
 	var d Decision
 	for _, s := range []SessionOpen{
 		{Session: SessionID{Account: juliet, ID: "s1"}, JID: juliet + "/phone"},
@@ -426,4 +427,4 @@ func TestAccountStatus(t *testing.T) {
 type registrationSizes = accountsize.Sizes
 
 // sizes returns the largest sizes among the registrations of an account.
-func sizes(a *Account) registrationSizes { return accountsize.Of(a) }
+func sizes(a inside.Account) registrationSizes { return accountsize.Of(a) }

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -27,8 +28,8 @@ import (
 
 // benchAccount returns an account with three registrations. The first one has a
 // connected session.
-func benchAccount(b *testing.B) *Account {
-	a := NewAccount(juliet, nil, registered("n1", "n2", "n3"))
+func benchAccount(b *testing.B) inside.Account {
+	a := inside.NewAccount(juliet, nil, registered("n1", "n2", "n3"))
 	var d Decision
 	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: newYear}, &d)
 	a.Handle(PushEnable{Session: phoneSession, Key: Key{Service: "push.example.net", Node: "n1"}},
@@ -53,7 +54,7 @@ func BenchmarkWho(b *testing.B) {
 	st := Stanza{From: "romeo@example.net/orchard", To: juliet, Class: ClassImportant}
 
 	b.Run("registrations=0", func(b *testing.B) {
-		a := NewAccount(juliet, nil, nil)
+		a := inside.NewAccount(juliet, nil, nil)
 		var d Decision
 		var ev Event = ArchiveAdded{Account: juliet, Stanza: st}
 		b.ReportAllocs()
@@ -181,7 +182,7 @@ func BenchmarkWhoWishes(b *testing.B) {
 			for i := range rs {
 				rs[i].Wishes = c.wishes
 			}
-			a := NewAccount(juliet, nil, rs)
+			a := inside.NewAccount(juliet, nil, rs)
 			var d Decision
 			st := st
 			st.Info = c.info
@@ -222,7 +223,7 @@ func BenchmarkParseStanza(b *testing.B) {
 // BenchmarkPrune prunes an account that remembers two messages from each of
 // 1,024 chats. The host has vetoed the second one.
 func BenchmarkPrune(b *testing.B) {
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	var d Decision
 	veto := ""
 	f := Facts{Now: newYear, Veto: func(*Registration, Stanza) string { return veto }}
@@ -290,7 +291,7 @@ func BenchmarkGrowth(b *testing.B) {
 		for i := range nodes {
 			nodes[i] = fmt.Sprintf("n%04d", i)
 		}
-		a := NewAccount(juliet, nil, registered(nodes...))
+		a := inside.NewAccount(juliet, nil, registered(nodes...))
 		var d Decision
 		for i := range 1000 {
 			a.Handle(ArchiveAdded{Account: juliet, Stanza: message(fmt.Sprint("m", i))},
@@ -306,7 +307,7 @@ func BenchmarkGrowth(b *testing.B) {
 		for i := range queue {
 			queue[i] = message(fmt.Sprint("m", i))
 		}
-		a := NewAccount(juliet, nil, registered("n1"))
+		a := inside.NewAccount(juliet, nil, registered("n1"))
 		var d Decision
 		a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: newYear}, &d)
 		a.Handle(PushEnable{

@@ -35,7 +35,7 @@ func TestStateHasOneOwner(t *testing.T) {
 	// be a setter.
 	exceptions := []string{
 		// The registration has been read, which changes no notification.
-		"Account.put changes pacer.keyOnly",
+		"accountState.put changes pacer.keyOnly",
 		// The time is known only when all stanzas of an event have been added.
 		"pacer.schedule changes batch.since",
 		// The stanzas stay, and only leave the unread count.
@@ -46,7 +46,7 @@ func TestStateHasOneOwner(t *testing.T) {
 		"pacer.numberParts changes batch.carried",
 		"pacer.numberParts changes batch.carried",
 		// The wake-up has been handed to the pacer.
-		"Account.wakeBeforeExpiry changes session.wakeAt",
+		"accountState.wakeBeforeExpiry changes session.wakeAt",
 	}
 	var found []string
 	for name, f := range checkRoot(t).functions() {
@@ -75,7 +75,7 @@ func TestMethodsStayWithTheirType(t *testing.T) {
 	for name, f := range root.functions() {
 		switch typ := typeOf(name); {
 		case typ == "":
-		case typ == "Account", typ == "registration": // each family has a part of them
+		case typ == "accountState", typ == "registration": // each family has a part of them
 		case name == "Engine.Handle": // a reader begins with it in push.go
 		default:
 			home := root.fileOf(root.pkg.Scope().Lookup(typ).Pos())
@@ -102,7 +102,7 @@ func typeOf(name string) string {
 // functions returns the functions of p by name.
 func (p *checkedPackage) functions() map[string]function {
 	fields := make(map[types.Object]string)
-	p.addFields(fields, p.pkg.Scope().Lookup("Account").Type())
+	p.addFields(fields, p.pkg.Scope().Lookup("accountState").Type())
 	p.addFields(fields, p.pkg.Scope().Lookup("Service").Type())
 	all := make(map[string]function)
 	for _, file := range p.files {
@@ -192,7 +192,7 @@ func (p *checkedPackage) changedFields(fields map[types.Object]string, e ast.Exp
 		return nil
 	}
 	whole := p.nameOf(p.info.TypeOf(e)) + ".*"
-	if p.isStruct(e) && (ownedField.MatchString(whole) || whole == "Account.*") {
+	if p.isStruct(e) && (ownedField.MatchString(whole) || whole == "accountState.*") {
 		return []string{whole}
 	}
 	for {

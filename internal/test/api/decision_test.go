@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -75,7 +76,7 @@ func readBack[T interface {
 // TestVetoIsNoDelay checks that Verdict.Waits ignores the text of a veto.
 func TestVetoIsNoDelay(t *testing.T) {
 	var d Decision
-	NewAccount(juliet, nil, registered("n1")).Handle(offline("m1"), Facts{
+	inside.NewAccount(juliet, nil, registered("n1")).Handle(offline("m1"), Facts{
 		Now: newYear, Veto: func(*Registration, Stanza) string { return "waits, for a moderator" },
 	}, &d)
 	require.Equal(t, ReasonVeto, d.Verdicts[0].Reason)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -116,7 +117,7 @@ func keepPending(t *testing.T, store Store, hosts accountsByHost) {
 // removeHosts replaces each snapshot by one that does not name its Host.
 func removeHosts(t *testing.T, store *MemoryStore) {
 	for k := range store.Kept(t.Context()) {
-		a, err := RestoreAccount(k.Account, nil, k.State)
+		a, err := inside.RestoreAccount(k.Account, nil, k.State)
 		require.NoError(t, err)
 		state, err := a.MarshalBinary()
 		require.NoError(t, err)

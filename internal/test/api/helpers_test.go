@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -170,7 +170,7 @@ func closeAtOnce(t *testing.T, e *Engine) {
 
 // parts returns the number of elements in each data structure of e. It is empty
 // if e holds nothing.
-func parts(e *Engine) map[string]int { return probe.Sizes(e) }
+func parts(e *Engine) map[string]int { return inside.Push.Sizes(e) }
 
 // keep adds registrations to a Store, without an Engine.
 func keep(t *testing.T, s Store, account string, keys ...Key) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -126,8 +127,8 @@ func visitWithNewKeys(t *testing.T, e *Engine, resource string) *wishes.WebPush 
 
 // replacedInFlight returns an account whose app has come back in the session
 // "b", while the publish for the message "m" is in flight under the given key.
-func replacedInFlight(t *testing.T, now time.Time) (*Account, Key) {
-	a := OpenAccount(juliet, nil)
+func replacedInFlight(t *testing.T, now time.Time) (inside.Account, Key) {
+	a := inside.OpenAccount(juliet, nil)
 	a.Load(nil, now, nil)
 	w := notification2(newWebKeys(t).webPush()).Wishes
 	facts := Facts{Now: now}
@@ -185,7 +186,7 @@ func TestPush2ReplacedInSnapshot(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	a, key := replacedInFlight(t, now)
 	data, _ := a.MarshalBinary()
-	restored, err := RestoreAccount(juliet, nil, data)
+	restored, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	restored.Load(a.Registrations(), now, nil)
 	a.End(key, Reply{Missing: true}, now, nil)

@@ -28,6 +28,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
@@ -442,7 +443,7 @@ func TestPush2ContentAfterRestart(t *testing.T) {
 		before, key := accountWithContent(t, start+child+`</message>`)
 		snapshot, err := before.AppendBinary(nil)
 		require.NoError(t, err)
-		after, err := RestoreAccount(juliet, nil, snapshot)
+		after, err := inside.RestoreAccount(juliet, nil, snapshot)
 		require.NoError(t, err)
 		after.Load(wantingContent(t), newYear, new(Effects))
 		n := beginOnly(t, after, key)
@@ -461,9 +462,9 @@ func wantingContent(t *testing.T) []Registration {
 
 // accountWithContent returns an account in which a notification of the archived
 // stanza waits for a client that has asked for content.
-func accountWithContent(t *testing.T, stanza string) (*Account, Key) {
+func accountWithContent(t *testing.T, stanza string) (inside.Account, Key) {
 	rs := wantingContent(t)
-	a := NewAccount(juliet, nil, rs)
+	a := inside.NewAccount(juliet, nil, rs)
 	st := carriedOf(t, stanza, "").Stanza
 	st.ID = "a1"
 	var d Decision
@@ -473,7 +474,7 @@ func accountWithContent(t *testing.T, stanza string) (*Account, Key) {
 }
 
 // beginOnly returns the only notification that is due.
-func beginOnly(t *testing.T, a *Account, key Key) *Notification {
+func beginOnly(t *testing.T, a inside.Account, key Key) *Notification {
 	require.Len(t, a.Due(newYear, nil, nil), 1)
 	n, ok := a.Begin(key, newYear, nil)
 	require.True(t, ok)
@@ -639,7 +640,7 @@ func TestPush2Outcomes(t *testing.T) {
 	reg := Registration{
 		Account: juliet, Key: phone2, Wishes: notification2(nil).Wishes, Enabled: begin,
 	}
-	a := NewAccount(juliet, nil, []Registration{reg})
+	a := inside.NewAccount(juliet, nil, []Registration{reg})
 	now, number := begin, 0
 	// publish raises a new message and answers its publish.
 	publish := func(reply Reply) (Result, Effects) {
@@ -867,7 +868,7 @@ func TestCarriedIsBounded(t *testing.T) {
 	plain := Registration{
 		Account: juliet, Key: Key{Service: "push.example.net", Node: "n1"},
 	}
-	a := NewAccount(juliet, nil, []Registration{reg, plain})
+	a := inside.NewAccount(juliet, nil, []Registration{reg, plain})
 	var d Decision
 	var e Effects
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -902,7 +903,7 @@ func TestCarriedIsBounded(t *testing.T) {
 	assert.Nil(t, other.Wishes)
 
 	// After a restart, the stanzas have no text.
-	b, err := RestoreAccount(juliet, nil, snapshot)
+	b, err := inside.RestoreAccount(juliet, nil, snapshot)
 	require.NoError(t, err)
 	b.Load([]Registration{reg, plain}, now, &e)
 	b.Due(now, nil, &e)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -378,7 +379,7 @@ func TestCarriedFromRoom(t *testing.T) {
 
 // A call that overtakes a delayed alert must not look as old as that alert.
 func TestSinceOfOvertakingCall(t *testing.T) {
-	a := NewAccount(juliet, nil, registered("n1"))
+	a := inside.NewAccount(juliet, nil, registered("n1"))
 	send := func(now time.Time, reply Reply) time.Time {
 		n, ok := a.Begin(node("n1"), now, nil)
 		require.True(t, ok)

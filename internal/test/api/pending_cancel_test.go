@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -20,7 +21,7 @@ func TestAcknowledgedManyAllocs(t *testing.T) {
 	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
-	a := NewAccount(juliet, nil, registered("tablet"))
+	a := inside.NewAccount(juliet, nil, registered("tablet"))
 	f := Facts{Now: newYear}
 	a.Handle(SessionOpen{Session: phoneSession}, f, nil)
 	a.Handle(PushEnable{Session: phoneSession, Key: phone}, f, nil)
@@ -40,7 +41,7 @@ func TestAcknowledgedEmptyID(t *testing.T) {
 	request, err := ParseStanza("",
 		[]byte(`<presence from="romeo@example.net" to="juliet@example.com" type="subscribe"/>`))
 	require.NoError(t, err)
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	f := Facts{Now: newYear}
 	a.Handle(SessionOpen{Session: phoneSession}, f, nil)
 	a.Handle(PushEnable{Session: phoneSession, Key: phone}, f, nil)
@@ -50,8 +51,8 @@ func TestAcknowledgedEmptyID(t *testing.T) {
 }
 
 // phoneAccount returns an account whose phone has a connected session.
-func phoneAccount(now time.Time) (*Account, SessionID) {
-	a := NewAccount(juliet, nil, nil)
+func phoneAccount(now time.Time) (inside.Account, SessionID) {
+	a := inside.NewAccount(juliet, nil, nil)
 	s := SessionID{Account: juliet, ID: "s1"}
 	a.Handle(SessionOpen{Session: s}, Facts{Now: now}, nil)
 	a.Handle(PushEnable{Session: s, Key: Key{Service: "push.example.net"}}, Facts{Now: now}, nil)

@@ -15,18 +15,19 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // The scenarios carry-*.txt show what Policy.CarryStanzas lists.
 
 func TestListLeavesSnapshotWithItsSetting(t *testing.T) {
-	a := NewAccount(juliet, &Policy{CarryStanzas: true}, registered("n1"))
+	a := inside.NewAccount(juliet, &Policy{CarryStanzas: true}, registered("n1"))
 	a.Handle(offline("1"), Facts{Now: newYear}, new(Decision))
 	state, err := a.MarshalBinary()
 	require.NoError(t, err)
 	require.Contains(t, string(state), "romeo")
 
-	a, err = RestoreAccount(juliet, nil, state)
+	a, err = inside.RestoreAccount(juliet, nil, state)
 	require.NoError(t, err)
 	state, err = a.MarshalBinary()
 	require.NoError(t, err)
@@ -55,14 +56,14 @@ func TestListedInviterStaysOutOfLog(t *testing.T) {
 // heldBurst lets stanzas wait together for one device.
 type heldBurst struct {
 	t       *testing.T
-	account *Account
+	account inside.Account
 	now     time.Time
 	story   []string
 }
 
 func newHeldBurst(t *testing.T, rs []Registration) *heldBurst {
 	policy := &Policy{CarryStanzas: true, IncludeBody: true}
-	return &heldBurst{t: t, account: NewAccount(juliet, policy, rs), now: newYear}
+	return &heldBurst{t: t, account: inside.NewAccount(juliet, policy, rs), now: newYear}
 }
 
 // hear reports a message, and returns its ID. The sender is "name" in a direct

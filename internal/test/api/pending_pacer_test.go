@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -103,7 +104,7 @@ func TestPacingOfAlteredSnapshot(t *testing.T) {
 		for _, bits := range []byte{0b1, 0b11} {
 			altered := slices.Clone(sections)
 			altered[i/8] ^= bits << (i % 8)
-			b, err := RestoreAccount(juliet, policy, summed(altered))
+			b, err := inside.RestoreAccount(juliet, policy, summed(altered))
 			if err != nil {
 				continue
 			}
@@ -159,7 +160,7 @@ func TestCallWaitsForLoad(t *testing.T) {
 	a.message(func(st *Stanza) { st.Class = ClassUrgent })
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	restored, err := RestoreAccount(juliet, nil, data)
+	restored, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 
 	now := a.now.Add(5 * time.Second)
@@ -251,7 +252,8 @@ func TestDue(t *testing.T) {
 	now := start
 	laptop := SessionID{Account: juliet, ID: "laptop"}
 	regs := []Registration{{Account: juliet, Key: phone}}
-	a := NewAccount(juliet, &Policy{MinInterval: time.Minute, DoNotDisturbAllDevices: true}, regs)
+	a := inside.NewAccount(juliet,
+		&Policy{MinInterval: time.Minute, DoNotDisturbAllDevices: true}, regs)
 	raise := func(ev Event) {
 		a.Handle(ev, Facts{Now: now}, nil)
 		a.Due(now, nil, nil)

@@ -26,6 +26,7 @@ import (
 	"mellium.im/xmlstream"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/configtest"
 	"github.com/xmpp-push/push/internal/test/double"
 )
@@ -203,21 +204,21 @@ func TestPolicyFields(t *testing.T) {
 // exportedFuncs contains the package's functions. exported reports missing
 // ones.
 var exportedFuncs = map[string]any{
-	"ParseStanzaFor": ParseStanzaFor, "NewDispatcher": NewDispatcher,
+	"ParseStanzaFor": ParseStanzaFor, "Internal": Internal,
 
 	"ArchiveID": ArchiveID, "CheckEvent": CheckEvent, "Classify": Classify, "Enroll": Enroll,
-	"Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New, "NewAccount": NewAccount,
+	"Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New,
 	"NewMemoryStore": NewMemoryStore, "ShelfOf": ShelfOf,
-	"NewService": NewService, "Observers": Observers, "OpenAccount": OpenAccount,
+	"NewService": NewService, "Observers": Observers,
 	"ParseAffiliation": ParseAffiliation, "ParseDisplayed": ParseDisplayed,
 	"ReadDisplayed": ReadDisplayed, "ParseRequest": ParseRequest, "ParseStanza": ParseStanza,
 	"ReadAffiliation": ReadAffiliation, "ReadReply": ReadReply, "ReadRequest": ReadRequest,
-	"ReadStanza": ReadStanza, "ReplyOf": ReplyOf, "RestoreAccount": RestoreAccount,
+	"ReadStanza": ReadStanza, "ReplyOf": ReplyOf,
 }
 
 // exportedTypes contains the types with exported methods.
 var exportedTypes = []any{
-	new(Account), new(AccountRemoved), new(AckDelayed), new(Acknowledged), new(AffiliationNone),
+	new(AccountRemoved), new(AckDelayed), new(Acknowledged), new(AffiliationNone),
 	new(Answer), new(Answers), new(ArchiveAdded), new(CallAction), new(Carbon), new(Carried),
 	new(ChangeKind), new(ChatChanged), new(ChatInfo), new(ChatQuestion), new(Class), new(Config),
 	new(Content), new(Decision), new(Displayed), new(Effects), new(Engine), new(Fact),
@@ -530,34 +531,20 @@ func TestWithoutConstructor(t *testing.T) {
 	assert.ErrorContains(t, err, "the reader is nil")
 }
 
-// TestZeroAccountAndService checks that the zero Account and Service have no
-// name, and use the default policy.
-func TestZeroAccountAndService(t *testing.T) {
-	var zero Account
-	opened, now := OpenAccount("", nil), newYear
-	for _, a := range []*Account{&zero, opened} {
-		a.Handle(SessionOpen{Session: SessionID{ID: "s1"}}, Facts{Now: now}, nil)
-		a.Load([]Registration{{Key: phone, Client: "c"}}, now, nil)
-		a.Handle(PushEnable{Session: SessionID{ID: "s1"}, Key: phone}, Facts{Now: now}, nil)
-		a.Handle(HibernationStart{Session: SessionID{ID: "s1"}, Stanzas: []Stanza{message("m1")}},
-			Facts{Now: now}, nil)
-		keys := a.Due(now, nil, nil)
-		require.Equal(t, []Key{phone}, keys)
-		n, ok := a.Begin(phone, now, nil)
-		require.True(t, ok)
-		assert.Equal(t, "New Message!", n.Body)
-		assert.Equal(t, OutcomeAccepted, a.End(phone, Reply{}, now, nil).Outcome)
-	}
-	assert.Equal(t, opened.Status(now), zero.Status(now))
-	// Here the caller ignores stanzas that have expired, removed registrations,
-	// and publishes that were given up.
-	for _, a := range []*Account{new(Account), OpenAccount("", nil)} {
-		a.Load([]Registration{{Key: phone}}, now, nil)
-		a.Handle(Offline{Stanza: message("m1")}, Facts{Now: now}, nil)
-		assert.Empty(t, a.Due(now.Add(169*time.Hour), nil, nil))
-		a.Load(nil, now, nil)
-		assert.Empty(t, a.Registrations())
-	}
+// An account accepts nil Effects, even when stanzas expire or registrations are
+// removed.
+func TestNilEffectsOfDrops(t *testing.T) {
+	a, now := inside.OpenAccount("", nil), newYear
+	a.Load([]Registration{{Key: phone}}, now, nil)
+	a.Handle(Offline{Stanza: message("m1")}, Facts{Now: now}, nil)
+	assert.Empty(t, a.Due(now.Add(169*time.Hour), nil, nil))
+	a.Load(nil, now, nil)
+	assert.Empty(t, a.Registrations())
+}
+
+// TestZeroService checks that the zero Service uses the default policy.
+func TestZeroService(t *testing.T) {
+	now := newYear
 	var s Service
 	for range 64 {
 		ok, _ := s.Admit(now)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -150,7 +151,7 @@ func TestEnrollMatchesAccount(t *testing.T) {
 	for seed := range uint64(20) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		limit := []int{-1, 2, 3}[seed%3]
-		a := NewAccount(juliet, &Policy{MaxRegistrations: limit}, nil)
+		a := inside.NewAccount(juliet, &Policy{MaxRegistrations: limit}, nil)
 		var d Decision
 		var stored []Registration
 		now := newYear
@@ -200,7 +201,7 @@ func TestUpdateApplyNegative(t *testing.T) {
 // a time in the future when it is enabled again.
 func TestEnableAgainAfterClockWasSetBack(t *testing.T) {
 	ahead := Registration{Account: juliet, Key: phone, Enabled: newYear.Add(time.Hour)}
-	a := NewAccount(juliet, nil, []Registration{ahead})
+	a := inside.NewAccount(juliet, nil, []Registration{ahead})
 	a.Handle(PushEnable{Session: SessionID{Account: juliet}, Key: phone}, Facts{Now: newYear}, nil)
 	rs := a.Registrations()
 	require.Len(t, rs, 1)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -131,7 +132,8 @@ func TestAnswersContainMention(t *testing.T) {
 		Rooms:     []wishes.Room{{Room: room, Allow: wishes.RoomMentioned, Nick: "capulet"}},
 	}
 	for body, mentioned := range map[string]Fact{"capulet?": FactYes, "anybody?": FactNo} {
-		a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
+		a := inside.NewAccount(juliet, nil,
+			[]Registration{{Account: juliet, Key: phone, Wishes: w}})
 		st := message("m1")
 		st.From = room + "/romeo"
 		st.Type = MessageGroupchat
@@ -159,7 +161,7 @@ func TestMentionWithOnlyAClass(t *testing.T) {
 		"with the text":            {"hi", ChatInfo{Guest: true}, false},
 		"with the server's answer": {"", ChatInfo{Guest: true, Mentioned: FactNo}, false},
 	} {
-		a := NewAccount(juliet, nil, []Registration{
+		a := inside.NewAccount(juliet, nil, []Registration{
 			{Account: juliet, Key: Key{Service: "push.example.net", Node: "n1"}},
 		})
 		c.info.Nick = "jul"

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // TestSharedIDWithoutResource opens sessions for a stored registration whose
@@ -28,9 +29,9 @@ func TestResumedBeforeReadOfDisabled(t *testing.T) {
 	rs := registered("phone")
 	rs[0].Client = "another device"
 	rs[0].Health.Disabled = newYear
-	snapshot, err := NewAccount(juliet, nil, rs).MarshalBinary()
+	snapshot, err := inside.NewAccount(juliet, nil, rs).MarshalBinary()
 	require.NoError(t, err)
-	a, err := RestoreAccount(juliet, nil, snapshot)
+	a, err := inside.RestoreAccount(juliet, nil, snapshot)
 	require.NoError(t, err)
 	restored := SessionRestored{Session: phoneSession, Bound: phone, IsBound: true, Hibernated: true}
 	a.Handle(restored, Facts{Now: newYear}, nil)

@@ -25,6 +25,7 @@ import (
 	"mellium.im/xmpp/stream"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -42,13 +43,13 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 		}
 	}
 	now := time.Date(2026, 11, 26, 0, 0, 0, 0, time.UTC)
-	tell := func(t *testing.T, a *Account, ev Event) (d Decision) {
+	tell := func(t *testing.T, a inside.Account, ev Event) (d Decision) {
 		t.Helper()
 		now = now.Add(time.Second)
 		a.Handle(ev, Facts{Now: now}, &d)
 		return d
 	}
-	has := func(a *Account, id string) bool {
+	has := func(a inside.Account, id string) bool {
 		for _, s := range a.Status(now).Sessions {
 			if s.ID == id {
 				return true
@@ -58,7 +59,7 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 	}
 
 	t.Run("oldest unbound session is closed", func(t *testing.T) {
-		a := NewAccount(juliet, nil, nil)
+		a := inside.NewAccount(juliet, nil, nil)
 		tell(t, a, open(0))
 		tell(t, a, PushEnable{Session: open(0).Session, Key: phone})
 		for i := 1; i < most; i++ {
@@ -82,7 +83,7 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 			"want no session closed below the limit")
 	})
 	t.Run("more bound sessions than the limit", func(t *testing.T) {
-		a := NewAccount(juliet, &Policy{MaxRegistrations: 2 * most}, nil)
+		a := inside.NewAccount(juliet, &Policy{MaxRegistrations: 2 * most}, nil)
 		for i := range most + 20 {
 			tell(t, a, open(i))
 			tell(t, a, PushEnable{Session: open(i).Session, Key: node(fmt.Sprint(i))})
@@ -90,7 +91,7 @@ func TestSessionsThatNeverEnd(t *testing.T) {
 		assert.Len(t, a.Status(now).Sessions, most+20)
 	})
 	t.Run("before the registrations are read", func(t *testing.T) {
-		a := OpenAccount(juliet, nil)
+		a := inside.OpenAccount(juliet, nil)
 		tell(t, a, SessionRestored{
 			Session: open(0).Session, JID: open(0).JID, Bound: phone, IsBound: true,
 			Hibernated: true, Extended: true,
@@ -242,7 +243,7 @@ func serverPair(t *testing.T, nearDomain, farDomain string,
 // TestClaimNumbers checks that the numbers of claims can be read and restored,
 // and that they decide which session takes a registration over.
 func TestClaimNumbers(t *testing.T) {
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Client: "c1"}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Client: "c1"}})
 	f := Facts{Now: newYear}
 	open := func(id string) {
 		a.Handle(SessionOpen{Session: SessionID{Account: juliet, ID: id}, Client: "c1"}, f, nil)
@@ -268,7 +269,7 @@ func TestClaimNumbers(t *testing.T) {
 // resource. Its registrations do not count as those of one device.
 func TestSessionWithoutDevice(t *testing.T) {
 	for _, jid := range []string{"", juliet, juliet + "/"} {
-		a := NewAccount(juliet, nil, nil)
+		a := inside.NewAccount(juliet, nil, nil)
 		f := Facts{Now: newYear}
 		s := SessionID{Account: juliet, ID: "s1"}
 		a.Handle(SessionOpen{Session: s, JID: jid}, f, nil)
@@ -294,7 +295,7 @@ func TestSessionWithoutDevice(t *testing.T) {
 // TestRestoredWithoutDevice checks why a session with neither a client ID nor a
 // resource is said to be bound: the host has named its registration.
 func TestRestoredWithoutDevice(t *testing.T) {
-	a := OpenAccount(juliet, nil)
+	a := inside.OpenAccount(juliet, nil)
 	s := SessionID{Account: juliet, ID: "s1"}
 	a.Handle(SessionRestored{Session: s, Bound: phone, IsBound: true}, Facts{Now: newYear}, nil)
 	var e Effects
@@ -309,7 +310,8 @@ func TestRestoredWithoutDevice(t *testing.T) {
 // if it has another resource, because it may then be another device.
 func TestOldSessionIsNoTwin(t *testing.T) {
 	for resource, bound := range map[string]bool{"/phone": false, "/tablet": true} {
-		a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Client: "c1"}})
+		a := inside.NewAccount(juliet, nil,
+			[]Registration{{Account: juliet, Key: phone, Client: "c1"}})
 		older := SessionID{Account: juliet, ID: "s1"}
 		newer := SessionID{Account: juliet, ID: "s2"}
 		for _, ev := range []Event{
@@ -327,7 +329,7 @@ func TestOldSessionIsNoTwin(t *testing.T) {
 // TestSessionReleasesJID checks that a session keeps only the resource of its
 // JID, which can be a part of a large buffer of the host.
 func TestSessionReleasesJID(t *testing.T) {
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	jid := func() weak.Pointer[byte] {
 		full := strings.Clone(juliet + "/balcony")
 		s := SessionID{Account: juliet, ID: "s1"}
@@ -342,9 +344,9 @@ func TestSessionReleasesJID(t *testing.T) {
 // TestClosedSessionIsReleased checks that a session that has ended does not
 // stay in memory once the registrations have been read.
 func TestClosedSessionIsReleased(t *testing.T) {
-	for name, a := range map[string]*Account{
-		"read before": NewAccount(juliet, nil, nil),
-		"read later":  OpenAccount(juliet, nil),
+	for name, a := range map[string]inside.Account{
+		"read before": inside.NewAccount(juliet, nil, nil),
+		"read later":  inside.OpenAccount(juliet, nil),
 	} {
 		client := func() weak.Pointer[byte] {
 			id := strings.Repeat("c", 64)
@@ -427,7 +429,7 @@ func TestRestartAtEndOfGrace(t *testing.T) {
 // notified again (rule R11). A restored session is no login.
 func TestLoginBeforeLoadNotifiesAgain(t *testing.T) {
 	stored := []Registration{{Account: juliet, Key: phone, Client: "c1"}}
-	before := NewAccount(juliet, nil, stored)
+	before := inside.NewAccount(juliet, nil, stored)
 	before.Notified(phone, newYear, "m1")
 	snapshot, err := before.MarshalBinary()
 	require.NoError(t, err)
@@ -437,7 +439,7 @@ func TestLoginBeforeLoadNotifiesAgain(t *testing.T) {
 		SessionOpen{Session: s, Client: "c1"}:     true,
 		SessionRestored{Session: s, Client: "c1"}: false,
 	} {
-		a, err := RestoreAccount(juliet, nil, snapshot)
+		a, err := inside.RestoreAccount(juliet, nil, snapshot)
 		require.NoError(t, err)
 		f := Facts{Now: newYear}
 		a.Handle(ev, f, nil)
@@ -522,7 +524,7 @@ func TestRestoredWithoutBound(t *testing.T) {
 	for seed := range uint64(1000) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		now := time.Unix(1e9, 0)
-		before := NewAccount(juliet, nil, nil)
+		before := inside.NewAccount(juliet, nil, nil)
 		raise := func(ev Event) {
 			now = now.Add(time.Second)
 			before.Handle(ev, Facts{Now: now}, nil)
@@ -558,8 +560,8 @@ func TestRestoredWithoutBound(t *testing.T) {
 				raise(HibernationStart{Session: s.Session})
 			}
 		}
-		after := NewAccount(juliet, nil, before.Registrations())
-		late := OpenAccount(juliet, nil) // its registrations are read later
+		after := inside.NewAccount(juliet, nil, before.Registrations())
+		late := inside.OpenAccount(juliet, nil) // its registrations are read later
 		for _, s := range open {
 			after.Handle(*s, Facts{Now: now}, nil)
 			late.Handle(*s, Facts{Now: now}, nil)
@@ -656,13 +658,13 @@ func TestUntil(t *testing.T) {
 // snapshot.
 func TestSnapshotUntil(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	a := NewAccount(juliet, nil, nil)
+	a := inside.NewAccount(juliet, nil, nil)
 	a.Handle(SessionOpen{Session: phoneSession}, Facts{Now: now}, nil)
 	a.Handle(HibernationStart{Session: phoneSession, Until: now.Add(time.Minute)},
 		Facts{Now: now}, nil)
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	b, err := RestoreAccount(juliet, nil, data)
+	b, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	id, next := b.Over(now)
 	assert.Empty(t, id)
@@ -734,7 +736,7 @@ func TestUntilWithAdvice(t *testing.T) {
 
 func TestSnapshotUntilWithAdvice(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone}})
 	for _, ev := range []Event{
 		SessionOpen{Session: phoneSession}, PushEnable{Session: phoneSession, Key: phone},
 		HibernationStart{Session: phoneSession, Until: now.Add(time.Minute), Extendable: true},
@@ -743,7 +745,7 @@ func TestSnapshotUntilWithAdvice(t *testing.T) {
 	}
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	b, err := RestoreAccount(juliet, nil, data)
+	b, err := inside.RestoreAccount(juliet, nil, data)
 	require.NoError(t, err)
 	b.Load(a.Registrations(), now, nil)
 	_, next := b.Over(now)

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -456,7 +457,7 @@ func TestJingle(t *testing.T) {
 func TestCarriedStaysPrivate(t *testing.T) {
 	match := wishes.Match{Profile: wishes.MatchImportant, Send: new(wishes.WebPush)}
 	w := &wishes.Wishes{Push2: &wishes.Push2{Matches: []wishes.Match{match}}}
-	a := NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
+	a := inside.NewAccount(juliet, nil, []Registration{{Account: juliet, Key: phone, Wishes: w}})
 	st := message("m1")
 	st.From = "verona@rooms.example.net/romeo"
 	st.Details = &Details{Private: true}
@@ -474,7 +475,7 @@ func TestCarriedStaysPrivate(t *testing.T) {
 func TestOwnMessageWithoutBodyIsActivity(t *testing.T) {
 	for class, waits := range map[Class]bool{ClassImportant: true, ClassPlain: false} {
 		policy := &Policy{Grace: time.Minute}
-		a := NewAccount(juliet, policy, []Registration{{Account: juliet, Key: phone}})
+		a := inside.NewAccount(juliet, policy, []Registration{{Account: juliet, Key: phone}})
 		f := Facts{Now: newYear}
 		laptop := juliet + "/laptop"
 		a.Handle(SessionOpen{Session: SessionID{Account: juliet, ID: "s1"}, JID: laptop}, f, nil)
@@ -493,7 +494,7 @@ func TestReactionInRoomNeedsPublicMessage(t *testing.T) {
 	const room = "verona@rooms.example.net"
 	for typ, alerts := range map[MessageType]bool{MessageGroupchat: true, MessageChat: false} {
 		policy := &Policy{AlertReactions: true}
-		a := NewAccount(juliet, policy, []Registration{{Account: juliet, Key: phone}})
+		a := inside.NewAccount(juliet, policy, []Registration{{Account: juliet, Key: phone}})
 		own := message("m1")
 		own.From = room + "/capulet"
 		own.Kind = KindMessage
@@ -515,7 +516,7 @@ func TestReactionInRoomNeedsPublicMessage(t *testing.T) {
 // TestQueueWithUnpreparedAddresses checks that the addresses in a session's
 // queue are prepared, and that the host's slice is not modified for that.
 func TestQueueWithUnpreparedAddresses(t *testing.T) {
-	a := NewAccount(juliet, &Policy{IncludeSender: true}, nil)
+	a := inside.NewAccount(juliet, &Policy{IncludeSender: true}, nil)
 	f := Facts{Now: newYear}
 	s := SessionID{Account: juliet, ID: "s1"}
 	a.Handle(SessionOpen{Session: s}, f, nil)
@@ -573,7 +574,7 @@ func TestAsksAfterSignOfReading(t *testing.T) {
 		"from a contact":    {marker("romeo@example.net/orchard", Details{Target: "g1"}), false},
 		"a similar address": {marker(juliet+".example.net", Details{Target: "g1"}), false},
 	} {
-		a := NewAccount(juliet, nil, nil)
+		a := inside.NewAccount(juliet, nil, nil)
 		f := Facts{Now: newYear}
 		s := SessionID{Account: juliet, ID: "s1"}
 		a.Handle(SessionOpen{Session: s}, f, nil)
@@ -1005,7 +1006,7 @@ func TestMentionWithoutText(t *testing.T) {
 	} {
 		rs := registered("n1")
 		rs[0].Wishes = &w
-		a := NewAccount(juliet, &Policy{NoTextMentions: c.noText}, rs)
+		a := inside.NewAccount(juliet, &Policy{NoTextMentions: c.noText}, rs)
 		var d Decision
 		a.Handle(RoomMessage{Account: juliet, Stanza: Stanza{
 			ID: "m1", From: "verona@rooms.example.net/romeo", To: juliet, Kind: KindMessage,
@@ -1019,7 +1020,7 @@ func TestMentionWithoutText(t *testing.T) {
 
 // listingNicks returns an account with a device for each nickname. Each device
 // has listed its nickname in a room, and wants only the mentions in that room.
-func listingNicks(nicks ...string) *Account {
+func listingNicks(nicks ...string) inside.Account {
 	var rs []Registration
 	for i, nick := range nicks {
 		r := registered(fmt.Sprint("n", i))[0]
@@ -1028,7 +1029,7 @@ func listingNicks(nicks ...string) *Account {
 		}}
 		rs = append(rs, r)
 	}
-	return NewAccount(juliet, nil, rs)
+	return inside.NewAccount(juliet, nil, rs)
 }
 
 // saidInVerona returns a text message in the room of listingNicks.

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/internal/inside/door"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
@@ -60,34 +62,36 @@ func TestReplay(t *testing.T) {
 	})
 }
 
-// nodeAccounts implements push.Accounts like a cluster's node, which writes to
+// nodeAccounts serves a Dispatcher like a cluster's node, which writes to
 // its log before each publish.
 type nodeAccounts struct {
 	mu  sync.Mutex
-	all map[string]*push.Account
+	all map[string]inside.Account
 }
 
 func (c *nodeAccounts) Begin(
 	_ context.Context, name string, k push.Key, began func(push.Notification, time.Time),
 ) {
 	time.Sleep(5 * time.Millisecond)
-	c.View(name, func(a *push.Account, now time.Time) {
-		if n, ok := a.Begin(k, now, nil); ok {
+	c.View(name, func(_ door.Account, now time.Time) {
+		if n, ok := c.all[name].Begin(k, now, nil); ok {
 			began(n, now)
 		}
 	})
 }
 
-func (c *nodeAccounts) View(name string, f func(*push.Account, time.Time)) {
+func (c *nodeAccounts) View(name string, f func(door.Account, time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f(c.all[name], time.Now())
 }
 
 func (c *nodeAccounts) End(
-	name string, k push.Key, r push.Reply, ended func(*push.Account, push.Result, time.Time),
+	name string, k push.Key, r push.Reply, ended func(door.Account, push.Result, time.Time),
 ) {
-	c.View(name, func(a *push.Account, now time.Time) { ended(a, a.End(k, r, now, nil), now) })
+	c.View(name, func(a door.Account, now time.Time) {
+		ended(a, c.all[name].End(k, r, now, nil), now)
+	})
 }
 
 // TestDispatcher checks that a cluster's node is as quick as an Engine.
@@ -96,8 +100,9 @@ func TestDispatcher(t *testing.T) {
 		const n = 2000
 		w := &world{Phones: &Phones{rings: make(map[int][]time.Time)}, trip: trip}
 		w.router = push.Router{Host: Domain, Send: w.send}
-		accounts := &nodeAccounts{all: make(map[string]*push.Account)}
-		d, err := push.NewDispatcher(push.Config{Host: Domain, Publisher: &w.router}, accounts)
+		accounts := &nodeAccounts{all: make(map[string]inside.Account)}
+		cfg := push.Config{Host: Domain, Publisher: &w.router}
+		d, err := inside.Push.NewDispatcher(cfg, accounts)
 		require.NoError(t, err)
 		defer d.Stop(t.Context())
 
@@ -106,7 +111,7 @@ func TestDispatcher(t *testing.T) {
 		accounts.mu.Lock()
 		for phone := range n {
 			name, key := User(phone), push.Key{Service: Service, Node: Token(phone)}
-			a := push.NewAccount(name, nil, []push.Registration{{Account: name, Key: key}})
+			a := inside.NewAccount(name, nil, []push.Registration{{Account: name, Key: key}})
 			accounts.all[name] = a
 			facts := push.Facts{Now: began, Number: 1}
 			a.Handle(push.Offline{Account: name, Stanza: news}, facts, new(push.Decision))

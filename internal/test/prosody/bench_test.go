@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/trace"
 )
 
@@ -62,12 +63,12 @@ func BenchmarkWhoAndWhen(b *testing.B) {
 		var due []push.Key
 		b.ReportAllocs()
 		for b.Loop() {
-			all := make(map[string]*push.Account, accounts)
+			all := make(map[string]inside.Account, accounts)
 			for i, rec := range recs {
 				name, now := rec.Event.Subject().Account, rec.Time()
 				a := all[name]
 				if a == nil {
-					a = push.OpenAccount(name, nil)
+					a = inside.OpenAccount(name, nil)
 					all[name] = a
 				}
 				a.Handle(rec.Event, push.Facts{Now: now, Number: uint64(i + 1)}, &d)

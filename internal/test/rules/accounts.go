@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // accountServer plays a scenario on Accounts, without an Engine.
@@ -45,7 +46,7 @@ func (s accountServer) begin() {
 	}
 	if s.unread {
 		juliet := s.spell.account("juliet")
-		s.sim.account(juliet).Account = push.OpenAccount(juliet, &s.policy)
+		s.sim.account(juliet).Account = inside.OpenAccount(juliet, &s.policy)
 	}
 	for _, hook := range s.hooks {
 		hook(s.story)
@@ -125,7 +126,7 @@ func (s accountServer) restart(user string, keeps bool) {
 		s.sim.restart(s.t, a)
 		return
 	}
-	a.Account = push.NewAccount(user, &s.policy, a.Registrations())
+	a.Account = inside.NewAccount(user, &s.policy, a.Registrations())
 }
 
 func (s accountServer) prune(user string) bool { return s.sim.account(user).Prune(s.sim.now) }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/trace"
 )
@@ -31,7 +32,7 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 	require.NoError(s.t, err)
 	rs := a.Registrations()
 	decide := func(f Facts, what string, want *Decision) {
-		b, err := RestoreAccount(a.name, &s.policy, data)
+		b, err := inside.RestoreAccount(a.name, &s.policy, data)
 		require.NoError(s.t, err)
 		var e Effects
 		b.Load(rs, s.sim.now, &e)

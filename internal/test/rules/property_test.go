@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/accountsize"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -649,7 +649,7 @@ func (b *book) sent(f *flight) {
 	noted := *n
 	// These two fields are only for operators, and snapshots do not keep them.
 	noted.Due = time.Time{}
-	*probe.Waited(&noted) = 0
+	inside.Push.SetWaited(&noted, 0)
 	b.note("publish %+v", noted)
 	b.publishes++
 	r := b.now[id(n.Account, n.Key)]
@@ -734,7 +734,7 @@ func (b *book) prune(a *simAccount) {
 		}
 	}
 	if idle {
-		a.Account = NewAccount(a.name, b.s.policy, a.Registrations())
+		a.Account = inside.NewAccount(a.name, b.s.policy, a.Registrations())
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -89,7 +90,7 @@ const (
 type feud struct {
 	t       *testing.T
 	rand    *rand.Rand
-	account *push.Account
+	account inside.Account
 	now     time.Time
 	log     []string
 
@@ -111,7 +112,7 @@ func newFeud(t *testing.T, seed uint64) *feud {
 	f.downUntil = f.now.Add(oneOf(f, 0, 10*time.Second))
 	// With the small memory, a short flood displaces everything.
 	policy := oneOf(f, push.Policy{}, push.Policy{Remember: 4, WakeForAll: true})
-	f.account = push.NewAccount(feudUser, &policy, nil)
+	f.account = inside.NewAccount(feudUser, &policy, nil)
 	f.handle(push.SessionOpen{Session: push.SessionID{Account: feudUser, ID: "laptop"}})
 	f.handle(push.SessionOpen{Session: f.phone})
 	f.handle(push.PushEnable{

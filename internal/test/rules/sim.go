@@ -9,7 +9,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/deadline"
-	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/sendqueue"
 )
 
@@ -49,7 +49,7 @@ type sim struct {
 }
 
 type simAccount struct {
-	*push.Account
+	inside.Account
 	name    string
 	pruneAt time.Time // when to call Prune, or zero
 }
@@ -100,7 +100,7 @@ func (s *sim) account(name string, stored ...push.Registration) *simAccount {
 			return a
 		}
 	}
-	a := &simAccount{Account: push.NewAccount(name, s.policy, stored), name: name}
+	a := &simAccount{Account: inside.NewAccount(name, s.policy, stored), name: name}
 	s.accounts = append(s.accounts, a)
 	return a
 }
@@ -148,7 +148,7 @@ func (s *sim) restart(t require.TestingT, a *simAccount) {
 	}
 	data, err := a.MarshalBinary()
 	require.NoError(t, err)
-	b, err := push.RestoreAccount(a.name, s.policy, data)
+	b, err := inside.RestoreAccount(a.name, s.policy, data)
 	require.NoError(t, err)
 	again, err := b.MarshalBinary()
 	require.NoError(t, err)
@@ -176,7 +176,7 @@ func (s *sim) settle(a *simAccount) {
 		}
 		v := s.service(k.Service)
 		device := sendqueue.Device{Account: a.name, Node: k.Node}
-		v.queue.Add(device, probe.Ticket(a.Account, k.Service, k.Node, s.now), false)
+		v.queue.Add(device, a.Ticket(k, s.now), false)
 		s.pump(v)
 	}
 	s.schedulePrune(a)
@@ -189,7 +189,7 @@ func (s *sim) schedulePrune(a *simAccount) {
 		return
 	}
 	if a.Idle(s.now) {
-		a.Account = push.NewAccount(a.name, s.policy, a.Registrations())
+		a.Account = inside.NewAccount(a.name, s.policy, a.Registrations())
 		a.pruneAt = time.Time{}
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -52,8 +53,8 @@ func TestUnnormalizedAddresses(t *testing.T) {
 				`<delay xmlns="urn:xmpp:delay" from="BÜCHER.example" stamp="2026-01-01T00:00:00Z"/></message>`)
 		require.Equal(t, ContentAttention, kept.Content)
 	})
-	account := func(p *Policy) *Account {
-		return NewAccount(anna, p, []Registration{{Account: anna, Key: key("phone")}})
+	account := func(p *Policy) inside.Account {
+		return inside.NewAccount(anna, p, []Registration{{Account: anna, Key: key("phone")}})
 	}
 	t.Run("nickname", func(t *testing.T) {
 		said := st(

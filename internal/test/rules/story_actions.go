@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // This file performs the actions of a scenario.
@@ -196,7 +197,7 @@ func (s *story) control(verb, user string, args []string, opts map[string]string
 }
 
 // account returns the Account for an action that an Engine does not have.
-func (s *story) account(user string) *push.Account {
+func (s *story) account(user string) inside.Account {
 	require.NotNil(s.t, s.sim, `an Engine has no such action; add a line "alone WHY"`)
 	return s.sim.account(user).Account
 }

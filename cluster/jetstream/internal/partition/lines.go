@@ -7,7 +7,6 @@ import (
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/addr"
 	parts "github.com/xmpp-push/push/internal/message"
-	"github.com/xmpp-push/push/internal/probe"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -191,7 +190,7 @@ func (c *lineCheck) veto(r *push.Registration, st push.Stanza) string {
 		return ""
 	case c.wait.lacksNick() && slices.ContainsFunc(c.account.locations, c.isInRoomElsewhere):
 	// A sleeping phone that is in no room cannot join one meanwhile.
-	case ss != nil && (!ss.Hibernated || probe.InRoom(c.account.Account, ss.ID)):
+	case ss != nil && (!ss.Hibernated || c.account.InRoom(ss.ID)):
 		c.wait.Awaited = append(c.wait.Awaited, ss.ID)
 	default:
 		return ""
@@ -201,7 +200,7 @@ func (c *lineCheck) veto(r *push.Registration, st push.Stanza) string {
 }
 
 func (c *lineCheck) isInRoomElsewhere(h location) bool {
-	return c.isElsewhere(h) && probe.InRoom(c.account.Account, h.ID)
+	return c.isElsewhere(h) && c.account.InRoom(h.ID)
 }
 
 // sessionElsewhere returns the session that is bound to a registration, if it

@@ -140,8 +140,8 @@ func (Tick) record()    {}
 // push.Event. That interface has an unexported method, which they can only get
 // by embedding. They embed AccountRemoved because it contains just the account.
 // No account is removed: State.Batch handles both events itself, and never
-// passes them to a push.Account. The name of the embedded field is part of the
-// log's format, so no other type can take its place.
+// passes them to a inside.Account. The name of the embedded field is part of
+// the log's format, so no other type can take its place.
 type Alone struct {
 	push.AccountRemoved
 	// Told contains the notified registrations. The name is part of the

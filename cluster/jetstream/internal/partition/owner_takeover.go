@@ -107,7 +107,7 @@ func (o *Owner) Loaded(now time.Time, snapshot []byte, err error) {
 		o.loseOwnership(now)
 	case errors.Is(err, ErrUnknown), errors.Is(err, errMalformed), errors.Is(err, ErrDamaged):
 		o.setStuck(now, err)
-	default: // also if push.RestoreAccount refuses an account
+	default: // also if inside.RestoreAccount refuses an account
 		o.retryAfter(now, err)
 	}
 }

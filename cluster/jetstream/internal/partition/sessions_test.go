@@ -11,6 +11,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // This file tests sessions that move, end or are lost with their node.
@@ -230,7 +231,7 @@ func TestNodeKnowsRegistrationOfSession(t *testing.T) {
 	l.Events(push.HibernationEnd{Session: id}, true)
 	l.Events(push.PushEnable{Session: id, Key: k}, true)
 	for _, announced := range [][]push.SessionRestored{l.Restored(), l.Of(id.Account)} {
-		a := push.NewAccount(id.Account, nil,
+		a := inside.NewAccount(id.Account, nil,
 			[]push.Registration{{Account: id.Account, Key: k, Client: "/phone"}})
 		a.Handle(announced[0], push.Facts{}, nil)
 		assert.True(t, a.Status(time.Time{}).Sessions[0].IsBound)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/inside"
 )
 
 // A snapshot is the State of a partition at a certain point of its log. It
@@ -27,7 +28,7 @@ const kindSnapshot = 'S'
 type storedAccount struct {
 	Name          string
 	Registrations []push.Registration
-	// State is the encoding of the push.Account. It is empty if the account
+	// State is the encoding of the inside.Account. It is empty if the account
 	// is idle.
 	State  []byte
 	Homes  []location // account.locations
@@ -114,10 +115,10 @@ func (s *State) decodeAccount(packed []byte) (*account, error) {
 		infos: st.Infos, waits: st.Waits, logins: st.Logins, policy: s.policy,
 		registered: len(st.Registrations) > 0}
 	if len(st.State) == 0 {
-		a.Account = push.NewAccount(st.Name, s.policy, st.Registrations)
+		a.Account = inside.NewAccount(st.Name, s.policy, st.Registrations)
 		return a, nil
 	}
-	acct, err := push.RestoreAccount(st.Name, s.policy, st.State)
+	acct, err := inside.RestoreAccount(st.Name, s.policy, st.State)
 	if err != nil {
 		return nil, fmt.Errorf("account %q: %w", st.Name, err)
 	}

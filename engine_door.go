@@ -1,0 +1,146 @@
+package push
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/inside/door"
+	"github.com/xmpp-push/push/internal/sendqueue"
+	"github.com/xmpp-push/push/internal/waitfor"
+)
+
+// This file is the door through which the other packages of this repository
+// reach unexported parts of this one. They use it through internal/inside.
+
+// Internal is only for the other packages of this repository, which alone can
+// name its argument. The methods of its result can change at any time.
+func Internal(door.Key) internals { return internals{} }
+
+// internals is not exported, so that the reference does not show its methods.
+// The same holds for accountState and dispatcher, which it hands out.
+type internals struct{}
+
+// NewAccount calls newAccount.
+func (internals) NewAccount(name string, p *Policy, rs []Registration) *accountState {
+	return newAccount(name, p, rs)
+}
+
+// OpenAccount calls openAccount.
+func (internals) OpenAccount(name string, p *Policy) *accountState { return openAccount(name, p) }
+
+// RestoreAccount calls restoreAccount.
+func (internals) RestoreAccount(name string, p *Policy, data []byte) (*accountState, error) {
+	return restoreAccount(name, p, data)
+}
+
+// NewDispatcher calls newClusterDispatcher.
+func (internals) NewDispatcher(cfg Config, accounts clusterAccounts) (*dispatcher, error) {
+	return newClusterDispatcher(cfg, accounts)
+}
+
+// EngineOf returns the Engine that v is or embeds. It returns nil for anything
+// else, such as the node of a cluster.
+func (internals) EngineOf(v any) *Engine {
+	if e, ok := v.(interface{ self() *Engine }); ok {
+		return e.self()
+	}
+	return nil
+}
+
+// self lets EngineOf find an Engine that a host's type embeds.
+func (e *Engine) self() *Engine { return e }
+
+// HasOtherEngine reports whether e shares its Store with another Engine for an
+// account's domain.
+func (internals) HasOtherEngine(e *Engine, account string) bool {
+	hasDomain := func(other *Engine) bool { return other.cfg.Host == addr.Domain(account) }
+	return slices.ContainsFunc(e.otherEngines(), hasDomain)
+}
+
+// LastUnreadable returns the latest account whose stored devices e could not
+// read, or "".
+func (internals) LastUnreadable(e *Engine) string { return e.storeHealth.LastUnreadable() }
+
+// OvertakesReads reports whether many events of e wait for the Store, while
+// those of the given account need not.
+func (internals) OvertakesReads(e *Engine, account string) (isLoaded bool) {
+	if e.deferredCount.Load() > storeSlots {
+		e.with(account, func(en *entry) { isLoaded = en.Loaded() })
+	}
+	return isLoaded
+}
+
+// Sizes returns the number of elements in each data structure of e, by name. It
+// omits empty data structures. Tests use it to find leaks.
+func (internals) Sizes(e *Engine) map[string]int { return e.sizes() }
+
+// WithBothSpellings returns the context of a removal that package pushhost
+// makes for both the given and the prepared spelling of its account. The Engine
+// then finds no fault with either spelling. Only a context passes through a
+// host's wrapper around Engine.Handle.
+func (internals) WithBothSpellings(ctx context.Context) context.Context {
+	return context.WithValue(ctx, bothSpellingsKey{}, true)
+}
+
+type bothSpellingsKey struct{}
+
+// hasBothSpellings reports whether ctx comes from WithBothSpellings.
+func hasBothSpellings(ctx context.Context) bool { return ctx.Value(bothSpellingsKey{}) != nil }
+
+// Waited returns what n has waited for.
+func (internals) Waited(n *Notification) waitfor.Cause { return n.waited }
+
+// SetWaited replaces what n has waited for. A replay needs it, because only a
+// dispatcher knows of an outage.
+func (internals) SetWaited(n *Notification, cause waitfor.Cause) { n.waited = cause }
+
+// SetSessionsBefore adds to d the sessions that a cluster's node has taken over
+// with the account.
+func (internals) SetSessionsBefore(d *Decision, sessions []SessionStatus) {
+	d.sessionsBefore = &sessions
+}
+
+// SessionsBefore returns the argument of SetSessionsBefore, and reports whether
+// that was called.
+func (internals) SessionsBefore(d *Decision) (sessions []SessionStatus, ok bool) {
+	if d.sessionsBefore == nil {
+		return nil, false
+	}
+	return *d.sessionsBefore, true
+}
+
+// Slip returns the Decision.Detail for an event whose account has no
+// registration. It names a likely mistake of the host, or is empty.
+func (internals) Slip(ev Event, account string) string {
+	return slipOf(ev, &Decision{Account: account, Reason: ReasonNoRegistration})
+}
+
+// The following methods serve only other packages.
+
+// NoteSlip is like internals.Slip, but also logs each kind of mistake once.
+func (d *dispatcher) NoteSlip(ev Event, account string) string {
+	decision := Decision{Account: account, Reason: ReasonNoRegistration}
+	decision.Detail = slipOf(ev, &decision)
+	d.logSlip(&decision)
+	return decision.Detail
+}
+
+// SetPolicy gives the account another policy, as Engine.SetPolicy does.
+func (a *accountState) SetPolicy(p *Policy) { a.changePolicy(p.resolve()) }
+
+// Ticket returns the Ticket with which a registration waits for a slot.
+func (a *accountState) Ticket(k Key, now time.Time) sendqueue.Ticket {
+	r := a.find(k)
+	if r == nil { // the reply to an earlier publish has removed it
+		return sendqueue.Ticket{Lane: sendqueue.New}
+	}
+	return a.ticket(r, now)
+}
+
+// InRoom reports whether a session is known to be in a room.
+func (a *accountState) InRoom(session string) bool {
+	s := a.session(session)
+	return s != nil && s.inRoom
+}
