@@ -54,7 +54,11 @@ func (r *registration) ignoresInSession(st *Stanza, c Class) bool {
 // isIgnoredCall reports whether ps is a call that r's device ignores in its
 // session (habit 1). That includes a missed call.
 func (a *accountState) isIgnoredCall(r *registration, ps pendingStanza) bool {
-	return r.ringsOnlyByPush() && a.chats != nil && a.chats.findCall(ps.idHash()) != nil
+	if !r.ringsOnlyByPush() || a.chats == nil {
+		return false
+	}
+	_, isCall := a.chats.CallStart(ps.idHash())
+	return isCall
 }
 
 // missesCopiedReject reports whether st declines a call that still rings, and

@@ -58,11 +58,11 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 
 // usesHashKey reports whether anything depends on a.hashKey.
 func (a *accountState) usesHashKey() bool {
-	if c := a.chats; c != nil && len(c.calls)+len(c.written)+len(c.drafted) > 0 {
+	if a.chats != nil && !a.chats.Memory.IsEmpty() {
 		return true
 	}
 	return a.recent.Len() > 0 || slices.ContainsFunc(a.regs, func(r *registration) bool {
-		return r.hasHashes() || r.missing != nil || len(r.alerts()) > 0
+		return r.hasHashes() || r.missing != nil || !r.alerts().IsEmpty()
 	})
 }
 
@@ -75,15 +75,7 @@ func (a *accountState) adoptChats(old *chatMemory) {
 		a.chats = old
 		return
 	}
-	if len(a.chats.calls) == 0 {
-		a.chats.calls = old.calls
-	}
-	if len(a.chats.written) == 0 {
-		a.chats.written = old.written
-	}
-	if len(a.chats.drafted) == 0 {
-		a.chats.drafted = old.drafted
-	}
+	a.chats.Adopt(&old.Memory)
 }
 
 // adoptMemory puts the stanzas that o remembers before those of r. A stanza that

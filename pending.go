@@ -143,7 +143,7 @@ func (a *accountState) Begin(k Key, now time.Time, e *Effects) (Notification, bo
 	p.beginPublish(now, a.policy.traits(r).Interval, keepAlerts)
 	r.stale = false // the woken app updates the alerts that it shows
 	if p.flightAlerts() {
-		r.alerts().markSent(now) // begins Policy.ChatInterval
+		r.alerts().MarkSent(now) // begins Policy.ChatInterval
 	}
 	var n Notification
 	a.describeFlight(r, &n)
@@ -191,7 +191,7 @@ func (a *accountState) End(k Key, reply Reply, now time.Time, e *Effects) Result
 		p.postponePublish(now, toInstant(reply.NotBefore), a.policy)
 		res.RetryAt = p.quiet.notBefore.Time()
 	case OutcomeDropped:
-		r.setAlerts(nil) // nothing has alerted, so Policy.ChatInterval ends
+		r.alerts().ForgetAll() // nothing has alerted, so Policy.ChatInterval ends
 		r.giveUp(ReasonVeto, reply.Vetoed, e)
 	default:
 		a.endError(r, reply, j.plan, now, &res, e)

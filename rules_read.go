@@ -143,7 +143,7 @@ func (a *accountState) handleOwn(st *Stanza, place signPlace, now time.Time, e *
 	}
 	chat := st.conversation(a.jid())
 	if st.makesAcquaintance() && a.anyClientWants(ignoresStrangers) {
-		a.noteWritten(a.shortHash(chat), now)
+		a.keepChats(now).NoteChat(a.shortHash(chat))
 	}
 	upTo, reads := st.marksRead()
 	if !reads || st.Content == ContentCallEnd {

@@ -43,7 +43,7 @@ func TestCoreIsPure(t *testing.T) {
 		"account_overdue.go uses sync.Pool",
 	}
 	found := checkRoot(t).impurities()
-	for _, name := range []string{"recent", "seen", "snapshot", "unixtime"} {
+	for _, name := range []string{"chats", "recent", "seen", "snapshot", "unixtime"} {
 		found = append(found, checkPackage(t, "../../"+name).impurities()...)
 	}
 	assert.ElementsMatch(t, exceptions, found)

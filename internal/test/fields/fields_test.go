@@ -40,16 +40,20 @@ Reply         trace:readPublish
 batch         batch.merge session noRetry
 rareState     registration.pruneRare countFrom
 
+internal/chats:Memory         internal/chats:Memory.Adopt
+internal/chats:Memory         internal/chats:Memory.Code
+internal/chats:Memory         internal/chats:Memory.IsEmpty
+
 Field         Field.equal
 Registration  Registration.sameRequest Account Key Enabled Health
 Key           Key.Compare
 Registration  registration.stored
 Registration  registration.setStored Account Key
-Registration  Account.newRegistration Health
+Registration  accountState.newRegistration Health
 Registration  store/sql:record.values Key
 Registration  trace:Reader.account
 Registration  trace:Writer.Account
-SessionStatus Account.Status
+SessionStatus accountState.Status
 SessionStatus trace:Reader.account
 SessionStatus trace:Writer.Account
 SessionStatus trace:restore

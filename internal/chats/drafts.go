@@ -1,0 +1,142 @@
+package chats
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/internal/snapshot"
+	"github.com/xmpp-push/push/internal/unixtime"
+)
+
+// This file remembers which messages have had drafts. A bot sends a
+// placeholder, and corrects it again and again while it writes. These
+// corrections are drafts. The first other correction after them is the answer.
+
+// A Correction describes a correction that is a draft, or may be an answer.
+type Correction struct {
+	// Sender is the hash of the sender.
+	Sender uint32
+	// Message is the hash of the sender and of the corrected message's ID.
+	Message uint32
+	// ID is a hash that all copies of the correction have in common. A draft
+	// needs none.
+	ID uint32
+	// IsDraft is set for a draft.
+	IsDraft bool
+}
+
+// draftedMessage is a message for which its sender has sent drafts.
+type draftedMessage struct {
+	// sender and message are Correction.Sender and Correction.Message.
+	sender, message uint32
+	// answer is Correction.ID of the latest answer, or zero.
+	answer uint32
+	// at is when an event last contained a draft or the answer.
+	at unixtime.Seconds
+	// open is set if no answer has followed the latest draft.
+	open bool
+}
+
+// draftedList contains the messages that have had drafts, oldest first.
+type draftedList []draftedMessage
+
+// maxDrafted limits the length of a draftedList.
+const maxDrafted = 32
+
+// NoteCorrection records a draft or an answer, and reports whether c is an
+// answer. Other corrections change nothing.
+//
+// The function draftFollows reports whether the event of c has a later draft of
+// the same message. A queue can contain a correction from before the drafts,
+// which is no answer. The function is called only if its result matters.
+//
+// Later events can contain the same drafts and the same answer again. They come
+// in their first order, and so lead to the same result.
+func (m *Memory) NoteCorrection(c Correction, draftFollows func() bool,
+	now time.Time) (isAnswer bool) {
+	m.drafted, isAnswer = m.drafted.follow(c, draftFollows, unixtime.ToSeconds(now))
+	return isAnswer
+}
+
+// follow implements NoteCorrection, and returns the changed list.
+func (l draftedList) follow(c Correction, draftFollows func() bool,
+	now unixtime.Seconds) (_ draftedList, isAnswer bool) {
+	i := l.index(c.Message)
+	switch {
+	case c.IsDraft && i < 0:
+		return l.add(c, now), false
+	case c.IsDraft:
+		l[i].open = true
+	case i < 0:
+		return l, false
+	case l[i].answer == c.ID, l[i].open && !draftFollows():
+		l[i].open = false
+		l[i].answer = c.ID
+		isAnswer = true
+	default:
+		return l, false
+	}
+	l[i].at = now
+	return l, isAnswer
+}
+
+// add adds the message that a draft corrects, and returns the changed list. If
+// the list is full, the new entry replaces one of the same sender, so that a
+// sender cannot push out the entries of all others. Otherwise it replaces the
+// oldest.
+func (l draftedList) add(draft Correction, now unixtime.Seconds) draftedList {
+	if len(l) >= maxDrafted {
+		i := slices.IndexFunc(l, func(d draftedMessage) bool { return d.sender == draft.Sender })
+		if i < 0 {
+			i = 0
+		}
+		l = slices.Delete(l, i, i+1)
+	}
+	added := draftedMessage{sender: draft.Sender, message: draft.Message, at: now, open: true}
+	return append(l, added)
+}
+
+// index returns the index of a message in l, or -1.
+func (l draftedList) index(message uint32) int {
+	return slices.IndexFunc(l, func(d draftedMessage) bool { return d.message == message })
+}
+
+// HasDrafts reports whether any message has had drafts. If not, no correction
+// is an answer, and the caller need not compute its hashes.
+func (m *Memory) HasDrafts() bool { return len(m.drafted) > 0 }
+
+// HasDraftsOf reports whether a message has had drafts. The argument is
+// [Correction.Message].
+func (m *Memory) HasDraftsOf(message uint32) bool { return m.drafted.index(message) >= 0 }
+
+// AwaitsAnswer reports whether any message has drafts, but no answer yet.
+func (m *Memory) AwaitsAnswer() bool {
+	return slices.ContainsFunc(m.drafted, func(d draftedMessage) bool { return d.open })
+}
+
+func (m *Memory) codeDrafted(c *snapshot.Codec) {
+	for i := 0; snapshot.HasElement(c, (*[]draftedMessage)(&m.drafted), i); i++ {
+		d := &m.drafted[i]
+		c.Uint32(&d.sender, &d.message, &d.answer)
+		c.Seconds(&d.at)
+		c.Flags(&d.open)
+	}
+}
+
+// A Rehearsal finds the answers among the corrections of an event, without
+// changing a Memory. It needs no allocation. The zero Rehearsal stands for a
+// Memory without drafts.
+type Rehearsal struct {
+	drafted [maxDrafted]draftedMessage
+	length  int // how much of drafted is in use
+}
+
+// Begin lets r continue from the drafts that m has now.
+func (r *Rehearsal) Begin(m *Memory) { r.length = copy(r.drafted[:], m.drafted) }
+
+// NoteCorrection is like [Memory.NoteCorrection], but changes only r.
+func (r *Rehearsal) NoteCorrection(c Correction, draftFollows func() bool) (isAnswer bool) {
+	list, isAnswer := draftedList(r.drafted[:r.length]).follow(c, draftFollows, 0)
+	r.length = len(list)
+	return isAnswer
+}
