@@ -1,4 +1,4 @@
-// Package accountsize measures the lists in a inside.Account, for tests of
+// Package accountsize measures the lists in an inside.Account, for tests of
 // their limits.
 package accountsize
 

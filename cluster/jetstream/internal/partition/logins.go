@@ -46,12 +46,11 @@ func (ls *logins) forget(k push.Key) {
 
 // noteLogins records that the connected devices have been logged in until now.
 // It must be called before a connection ends, and before a PushEnable.
-func (a *account) noteLogins(now time.Time) {
-	var buf [8]push.Key
-	for _, k := range a.AppendInUse(buf[:0]) {
+func (s *State) noteLogins(a *account) {
+	for _, k := range s.scratch.inUse(a) {
 		// A registration that is enabled now must be newer, or it could evict
 		// itself. Its time is truncated to milliseconds.
-		at := now.Add(-time.Millisecond)
+		at := s.now.Add(-time.Millisecond)
 		a.logins.forget(k)
 		a.logins = append(a.logins, login{k, at})
 	}

@@ -123,6 +123,6 @@ func TestNotingLoginsAllocatesNothing(t *testing.T) {
 	s := newCrowdedStory(t)
 	s.happens(nodeB, phoneLogin)
 	a := s.account(phoneRef.Account, false)
-	assert.Zero(t, testing.AllocsPerRun(10, func() { a.noteLogins(s.now) }))
+	assert.Zero(t, testing.AllocsPerRun(10, func() { s.noteLogins(a) }))
 	assert.Len(t, a.logins, 1)
 }

@@ -140,7 +140,7 @@ func (Tick) record()    {}
 // push.Event. That interface has an unexported method, which they can only get
 // by embedding. They embed AccountRemoved because it contains just the account.
 // No account is removed: State.Batch handles both events itself, and never
-// passes them to a inside.Account. The name of the embedded field is part of
+// passes them to an inside.Account. The name of the embedded field is part of
 // the log's format, so no other type can take its place.
 type Alone struct {
 	push.AccountRemoved

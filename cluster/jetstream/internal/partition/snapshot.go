@@ -122,8 +122,7 @@ func (s *State) decodeAccount(packed []byte) (*account, error) {
 	if err != nil {
 		return nil, fmt.Errorf("account %q: %w", st.Name, err)
 	}
-	var eff push.Effects
-	acct.Load(st.Registrations, s.now, &eff)
+	acct.Load(st.Registrations, s.now, nil)
 	a.Account = acct
 	return a, nil
 }
@@ -238,7 +237,7 @@ func Repair(policy *push.Policy, version int, snapshot []byte, accounts []string
 		}
 		if found {
 			a := s.account(name, true)
-			a.Load(list, s.now, new(push.Effects))
+			a.Load(list, s.now, nil)
 			a.registered = len(a.Registrations()) > 0
 			s.settle(a)
 		}
