@@ -69,9 +69,10 @@ func (s *State) spareNewer(a *account, d *Decided, out *Out) bool {
 	}
 	for _, r := range list {
 		if selects(r.Key) && !isSpared(r) {
-			a.Remove(r.Key, reason, &d.Decision.Effects)
+			a.Remove(r.Key, reason, &s.scratch.effects)
 		}
 	}
+	d.Decision.Effects = s.scratch.takeEffects()
 	s.addEffects(a, &d.Decision.Effects, out)
 	s.settle(a)
 	return true
