@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This file checks the links in the reference.
+// This file checks the reference, and its links.
 
 // parseFiles parses the Go files in dir except tests, and returns them by name.
 func parseFiles(t *testing.T, set *token.FileSet, dir string) map[string]*ast.File {
@@ -72,4 +72,22 @@ func reference(t *testing.T, dir string) string {
 		}
 	}
 	return text.String()
+}
+
+// TestNoFunctionVariables checks that no package offers a function that another
+// package must set. The typed methods in engine_door.go serve that purpose.
+func TestNoFunctionVariables(t *testing.T) {
+	out, err := exec.Command("go", "list", "-f", "{{.Dir}}", "work").Output()
+	require.NoError(t, err)
+	for dir := range strings.Lines(string(out)) {
+		for name, file := range parseFiles(t, token.NewFileSet(), strings.TrimSpace(dir)) {
+			ast.FileExports(file)
+			for n := range ast.Preorder(file) {
+				if spec, ok := n.(*ast.ValueSpec); ok && spec.Names[0].IsExported() {
+					_, isFunc := spec.Type.(*ast.FuncType)
+					assert.False(t, isFunc, "%s declares %s", name, spec.Names[0])
+				}
+			}
+		}
+	}
 }
