@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/xmpp-push/push/internal/packed"
+	"github.com/xmpp-push/push/wishes/internal/packed"
 )
 
 // The encoding is a version number, followed by sections. Each section consists

@@ -1,4 +1,4 @@
-// Package metrics contains the code that the exporters share.
+// Package metrics contains the code that the exporters and the inspector share.
 package metrics
 
 import (

@@ -8,7 +8,6 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/deadline"
-	"github.com/xmpp-push/push/internal/late"
 )
 
 // Waiting counts the notifications that wait, and measures for how long.
@@ -209,7 +208,7 @@ func (w *Waiting) statusByService(now time.Time) map[string]Service {
 	if e := w.engine.Load(); e != nil {
 		for _, st := range (*e).Waiting() {
 			for i := range st.Registrations {
-				if r := &st.Registrations[i]; late.Is(r, now) {
+				if r := &st.Registrations[i]; IsLate(r, now) {
 					t.add(device{st.Account, r.Key}, r.Due)
 				}
 			}
