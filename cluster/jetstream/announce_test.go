@@ -102,6 +102,45 @@ func TestNextOwnerWritesRegistrations(t *testing.T) {
 	assert.Equal(t, juliet, awaitSent(t, svc, 1).Account)
 }
 
+// After a power failure, the copies of the bucket can have different entries
+// under one revision. The node has read the nurse's lost registration from one
+// copy, and the leader has Juliet's under that revision. The new owner of the
+// nurse's partition knows nothing of Juliet, and must not empty her entry.
+func TestOwnerKeepsEntryOfOtherPartition(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	n := join(t, restrictedConn(t), "a", acceptAll)
+	require.Eventually(t, func() bool {
+		return owned(n) == len(n.partitions)
+	}, time.Minute, 10*time.Millisecond)
+	l := n.partitionOf(nurse)
+	require.NotSame(t, n.partitionOf(juliet), l)
+	handle(t, n, enable(juliet))
+	_, revision, err := n.latest(t.Context(), time.Minute, n.names.regs, regKey(juliet))
+	require.NoError(t, err)
+	registrations := []push.Registration{{Key: phone}}
+	n.updateLocal(bucketEntry{Account: nurse, Registrations: registrations, Revision: revision})
+
+	// The owner also finds a removal that was not written. So the test sees
+	// when the corrections are done.
+	removed := userAccount(0)
+	for i := 1; n.partitionOf(removed) != l; i++ {
+		removed = userAccount(i)
+	}
+	entry := bucketEntry{Account: removed, Registrations: registrations}
+	require.NoError(t, n.putRegistered(t.Context(), &entry))
+	n.updateLocal(entry)
+
+	l.run(func() { l.owner.LogReplaced(time.Now()) }) // begins another takeover
+	require.Eventually(t, func() bool {
+		return !n.registered(removed)
+	}, time.Minute, 10*time.Millisecond)
+	exported, err := n.Export(t.Context(), push.NewMemoryStore())
+	require.NoError(t, err)
+	assert.Equal(t, 1, exported)
+	assert.True(t, n.registered(juliet))
+}
+
 // An entry that is deleted by hand leaves a marker, which has a revision.
 func TestEntryWasDeleted(t *testing.T) {
 	testenv.Long(t)

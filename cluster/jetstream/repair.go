@@ -55,7 +55,7 @@ func (l *localPartition) repairSnapshot(ctx context.Context, snapshot []byte) ([
 	}
 	revisions := l.queue.revisionsExcept(nil)
 	// The reads use n.ctx, because a large partition can outlast ctx.
-	accounts, err := n.accountsAt(n.ctx, revisions)
+	accounts, err := l.accountsAt(n.ctx, revisions)
 	// The former owner may have written entries again meanwhile. Only the slow
 	// way through the whole bucket finds these.
 	if err == nil && len(accounts) < len(revisions) {
