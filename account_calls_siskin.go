@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/pace"
 )
 
 // This file contains the habits of Siskin and Snikket for iOS in calls. The
@@ -53,11 +54,11 @@ func (r *registration) ignoresInSession(st *Stanza, c Class) bool {
 
 // isIgnoredCall reports whether ps is a call that r's device ignores in its
 // session (habit 1). That includes a missed call.
-func (a *accountState) isIgnoredCall(r *registration, ps pendingStanza) bool {
+func (a *accountState) isIgnoredCall(r *registration, ps pace.Stanza) bool {
 	if !r.ringsOnlyByPush() || a.chats == nil {
 		return false
 	}
-	_, isCall := a.chats.CallStart(ps.idHash())
+	_, isCall := a.chats.CallStart(ps.ID())
 	return isCall
 }
 
@@ -112,32 +113,30 @@ func (r *registration) dropAnswers(e *Effects) {
 		return
 	}
 	var answers []uint64
-	for b := range r.pace.batches {
-		for i := range b.carried {
-			c := b.carried[i].Stanza.call()
-			if c != nil && (c.Action == CallAccept || c.Action == CallProceed) {
-				answers = append(answers, b.carried[i].hash)
-			}
+	r.pace.EditContents(func(content *carriedStanza, info pace.ContentInfo) bool {
+		c := content.Stanza.call()
+		if c != nil && (c.Action == CallAccept || c.Action == CallProceed) {
+			answers = append(answers, info.ID)
 		}
-	}
+		return true
+	})
 	if len(answers) == 0 {
 		return
 	}
-	isAnswer := func(ps pendingStanza) bool { return slices.Contains(answers, ps.idHash()) }
-	r.drop(r.pace.withdraw(isAnswer, ReasonCallEnded), ReasonCallEnded, e)
+	isAnswer := func(ps pace.Stanza) bool { return slices.Contains(answers, ps.ID()) }
+	r.dropMatching(isAnswer, ReasonCallEnded, e)
 }
 
-// alertHidesEnd reports whether the end of a call must be sent without the
-// waiting alerts, because Tigase's payload describes only one stanza (habit 7).
+// showsOneStanza reports whether r gets Tigase's payload, which describes only
+// one stanza (habit 7). The end of a call is then sent without the waiting
+// alerts.
 //
 // Limit: An alert hides an end that is tried again, so that a failing end holds
 // no message back. A waiting call hides an earlier call, and the end of any.
 // The hidden call is not sent afterwards: Siskin takes one call at a time, and
 // declines it on all devices if it cannot ring (CallManager.pushRegistry).
-func (r *registration) alertHidesEnd() bool {
-	showsOne := r.Wishes != nil && r.Wishes.Encryption != nil
-	isNewEnd := r.pace.hasNewCall() && r.pace.waiting.hasCallEnd()
-	return showsOne && isNewEnd && r.pace.waiting.class() == ClassImportant
+func (r *registration) showsOneStanza() bool {
+	return r.Wishes != nil && r.Wishes.Encryption != nil
 }
 
 // givesUpByReject reports whether the message st is a <reject/> of XEP-0353

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/pace"
 	"github.com/xmpp-push/push/internal/seen"
 )
 
@@ -40,15 +41,14 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 	for _, o := range old.regs {
 		i, exists := a.search(o.Key)
 		if !exists { // the device may have enabled push at the other process
-			a.regs = slices.Insert(a.regs, i, &registration{Key: o.Key})
-			a.regs[i].pace.awaitRead()
+			a.regs = slices.Insert(a.regs, i, &registration{Key: o.Key, keyOnly: true})
 			mustRead = true
 		}
 		r := a.regs[i]
 		if hasSameKey {
 			r.adoptMemory(o, a.policy, eff)
 		}
-		if hasSameKey || len(o.pace.waiting) > 0 {
+		if hasSameKey || o.hasWaiting() {
 			r.unread += o.unread
 		}
 		a.adoptPending(r, o, now, eff)
@@ -78,14 +78,14 @@ func (a *accountState) adoptChats(old *chatMemory) {
 	a.chats.Adopt(&old.Memory)
 }
 
-// adoptMemory puts the stanzas that o remembers before those of r. A stanza that
-// both know notifies only as r has decided.
+// adoptMemory puts the stanzas that o remembers before those of r. A stanza
+// that both know notifies only as r has decided.
 func (r *registration) adoptMemory(o *registration, p *Policy, eff *Effects) {
-	isKnown := func(ps pendingStanza) bool {
-		h := ps.idHash()
+	isKnown := func(ps pace.Stanza) bool {
+		h := ps.ID()
 		return r.findNotified(h) != nil || r.whyObsolete(h) != ReasonNone
 	}
-	o.drop(o.pace.withdraw(isKnown, ReasonDuplicate), ReasonDuplicate, eff)
+	o.dropMatching(isKnown, ReasonDuplicate, eff)
 	for s := range r.notified.All() {
 		o.remember(s.Hash, s.Flags, s.At.Time(), p)
 		*o.notified.Find(s.Hash) = *s // with its other fields
@@ -101,12 +101,12 @@ func (a *accountState) adoptPending(r, o *registration, now time.Time, eff *Effe
 			a.expectEvent(r, &s.Stanza, a.fingerprint(&s.Stanza), now)
 		}
 	}
-	if len(o.pace.waiting) == 0 {
+	if !o.hasWaiting() {
 		return
 	}
-	wasIdle := !r.pace.pending()
-	r.pace.adoptWaiting(&o.pace, a.policy)
-	if wasIdle && a.isConnected(r) { // as after a restart, where it connects later
+	wasIdle := !r.pace.IsPending()
+	r.pace.Inherit(&o.pace, nil, a.pacing()) // the sessions of o have ended
+	if wasIdle && a.isConnected(r) {         // as after a restart, where it connects later
 		a.recordReturn(r, now, eff)
 	}
 }

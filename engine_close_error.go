@@ -166,7 +166,7 @@ func (en *entry) dropUnsent() (list []Unsent) {
 		list = append(list, Unsent{Account: en.name, Drop: d, Asked: true})
 	}
 	for _, r := range en.regs {
-		if len(r.pace.flight) > 0 {
+		if !r.pace.Flight().IsEmpty() {
 			d := r.flightDrop(ReasonClosed, "")
 			list = append(list, Unsent{Account: en.name, Drop: d, Asked: true})
 		}
@@ -176,8 +176,7 @@ func (en *entry) dropUnsent() (list []Unsent) {
 			list = append(list, Unsent{Account: en.name, Drop: d})
 		}
 		var eff Effects
-		waiting := len(r.pace.waiting)
-		r.drop(r.pace.takeAll()[:waiting], ReasonClosed, &eff)
+		r.drop(r.pace.Clear(), ReasonClosed, &eff)
 		for _, d := range eff.Drops {
 			list = append(list, Unsent{Account: en.name, Drop: d})
 		}

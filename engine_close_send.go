@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/xmpp-push/push/internal/pace"
 )
 
 // This file sends the pending notifications during Close.
@@ -84,7 +86,7 @@ func (c *closer) flush(ctx context.Context, accounts []*entry, retriesRefused bo
 		e.endReadWait(en, now)
 		// A needless flush would make the stored snapshot outdated.
 		if e.keeper == nil || slices.ContainsFunc(en.regs, (*registration).needsFlush) {
-			en.flush(now, flushOptions{quiet: e.keeper == nil, refused: retriesRefused})
+			en.flush(now, pace.FlushOptions{Quiet: e.keeper == nil, Refused: retriesRefused})
 			en.unchanged = false
 		}
 		e.reschedule(en)
@@ -137,15 +139,14 @@ func (e *Engine) isUnfinished(en *entry) bool {
 	}
 	now := e.now()
 	for _, r := range en.regs {
-		if r.pace.inFlight() || r.hasMissing() {
+		if r.inFlight() || r.hasMissing() {
 			return true
 		}
-		if len(r.pace.waiting) == 0 || e.dispatcher.hasStoppedSending() {
+		if !r.hasWaiting() || e.dispatcher.hasStoppedSending() {
 			continue
 		}
 		// If there is a Keeper, a delayed notification is left to it.
-		isDelayed := en.isDelayed(r, now) || r.pace.throttle.backsOff(now)
-		if e.keeper == nil || !isDelayed {
+		if e.keeper == nil || r.pace.HeldBack(now, en.userOf(r)) == 0 {
 			return true
 		}
 	}

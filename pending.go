@@ -6,14 +6,15 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/pace"
 	"github.com/xmpp-push/push/internal/waitfor"
 )
 
-// The rules decide whether a stanza notifies a device. The files pending*.go
-// keep that notification until the device's push service has accepted it. This
-// file has the four methods that schedule, begin and end a publish. They read
-// no clock and send nothing, so their caller, such as the Engine, does in
-// effect this:
+// The rules decide whether a stanza notifies a device. The device's pace.Pacer
+// then keeps that notification until the push service has accepted it. The
+// files pending*.go connect the account with its Pacers. This one has the four
+// methods that schedule, begin and end a publish. They read no clock and send
+// nothing, so their caller, such as the Engine, does in effect this:
 //
 //	sleep until a.Next()
 //	for _, key := range a.Due(now) {
@@ -22,36 +23,14 @@ import (
 //		a.End(key, reply)
 //	}
 //
-// For example, Romeo writes three times, and the first publish fails:
+// Package internal/pace has a worked example. Each of the other files answers
+// one question:
 //
-//	                              waiting  in flight
-//	Message 1 arrives.            1
-//	Due, Begin                             1
-//	Messages 2 and 3 arrive.      2 3      1
-//	Juliet reads 1 on a laptop.   2 3      1 (cancelled)
-//	End, without a reply          2 3
-//	Due, Begin after some seconds          2 3
-//	End, accepted
-//
-// The highest class of its stanzas says what a notification does. Stanzas that
-// cannot be sent expire, and an expired call becomes a missed call:
-//
-//	class           the device gets    expires after
-//	ClassPlain      a silent wake-up   Policy.Expire
-//	ClassImportant  an alert           Policy.ExpireImportant
-//	ClassUrgent     a call             Policy.ExpireUrgent
-//
-// Each of the other files answers one question:
-//
-//	pending_pacer.go     What waits for a device, and what is in flight?
-//	pending_waits.go     When may it be sent?
-//	pending_throttle.go  How long does the last publish hold it back?
-//	pending_quiet.go     How long do the user and the host hold it back?
-//	pending_publish.go   What follows from the reply?
-//	pending_cancel.go    What if the user has seen the message meanwhile?
-//	pending_batch.go     How are its stanzas stored and counted?
-//	pending_carried.go   Which of their texts does it include?
-//	pending_limits.go    How do all devices share a push service?
+//	pending_facts.go    What do the policy and the sessions mean for a Pacer?
+//	pending_limits.go   Which share of a push service does the account get?
+//	pending_publish.go  What does a reply mean?
+//	pending_cancel.go   What if the user has seen the message meanwhile?
+//	pending_carried.go  What does a notification include of its stanzas?
 //
 // "The host" is the server that embeds this package. A comment that begins with
 // "Limit" names a case in which the result is known to be imperfect.
@@ -62,18 +41,8 @@ func (a *accountState) Next() time.Time {
 	var next time.Time
 	var share shareCounter
 	for i, r := range a.regs {
-		p := &r.pace
-		if len(p.waiting) == 0 {
-			continue
-		}
-		next = deadline.Earlier(next, p.waiting.firstExpiry(a.policy))
-		next = deadline.Earlier(next, p.waiting.firstContentExpiry(a.policy))
-		next = deadline.Earlier(next, p.quiet.fetchEnd().Time())
-		switch {
-		case p.canOvertake():
-			next = deadline.Earlier(next, a.waitOf(r, overtakeCauses).until.Time())
-		case p.canQueue() && share.admits(a, i):
-			next = deadline.Earlier(next, a.waitOf(r, sendCauses).until.Time())
+		if r.hasWaiting() {
+			next = deadline.Earlier(next, r.pace.Next(a.userOf(r), share.turn(a, i), a.pacing()))
 		}
 	}
 	for _, s := range a.sessions {
@@ -106,22 +75,16 @@ func (a *accountState) Due(now time.Time, keys []Key, e *Effects) []Key {
 	}
 	var share shareCounter
 	for i, r := range a.regs {
-		p := &r.pace
-		if len(p.waiting) == 0 {
+		if !r.hasWaiting() {
 			continue
 		}
 		a.dropExpired(r, now, e)
-		if p.quiet.isFetchOver(now) {
-			r.drop(p.takeFetched(a.isConnected(r)), ReasonLive, e)
-		}
-		p.recordWaits(a.waitOf(r, waitfor.Wanted), a.waitOf(r, waitfor.Retry), now)
-		switch {
-		case p.canOvertake() && a.waitOf(r, overtakeCauses).isOver(now):
-			p.overtake()
-			keys = append(keys, r.Key)
-		case p.canQueue() && a.waitOf(r, sendCauses).isOver(now) && share.admits(a, i):
-			p.enqueue()
+		step, fetched := r.pace.Poll(now, a.userOf(r), share.turn(a, i))
+		r.drop(fetched, ReasonLive, e)
+		if step == pace.Queue {
 			share.used++
+		}
+		if step != pace.Wait {
 			keys = append(keys, r.Key)
 		}
 	}
@@ -135,21 +98,48 @@ func (a *accountState) Due(now time.Time, keys []Key, e *Effects) []Key {
 func (a *accountState) Begin(k Key, now time.Time, e *Effects) (Notification, bool) {
 	e = e.orNew()
 	r := a.find(k)
-	if r == nil || !a.prepareWaiting(r, now, e) {
+	if r == nil {
 		return Notification{}, false
 	}
-	p := &r.pace
-	keepAlerts := !a.quietWait(r).isOver(now) || r.alertHidesEnd()
-	p.beginPublish(now, a.policy.traits(r).Interval, keepAlerts)
+	user := a.userOf(r)
+	if !r.pace.LeaveQueue(now, user) {
+		return Notification{}, false
+	}
+	// A disabled registration is tried again from time to time.
+	triesDisabled := r.isDisabled() && r.pace.Publish(now).Try == 0
+	if reason := a.whyNotSend(r, triesDisabled, now); reason != ReasonNone {
+		r.drop(r.pace.Clear(), reason, e)
+		return Notification{}, false
+	}
+	a.dropExpired(r, now, e)
+	waited, ok := r.pace.Begin(now, user, a.policy.traits(r).Interval, r.showsOneStanza())
+	if !ok {
+		return Notification{}, false
+	}
+	if triesDisabled {
+		r.retriedAt = toSeconds(now)
+	}
 	r.stale = false // the woken app updates the alerts that it shows
-	if p.flightAlerts() {
+	if r.pace.Flight().Alerts() {
 		r.alerts().MarkSent(now) // begins Policy.ChatInterval
 	}
 	var n Notification
-	a.describeFlight(r, &n)
-	n.waited = p.quiet.waited
-	p.quiet.forgetCauses(waitfor.Retry) // a wanted cause stays with p.wantedUntil
+	a.describeFlight(r, now, &n)
+	n.waited = waited
 	return n, true
+}
+
+// whyNotSend returns why nothing must be sent to r (rule R12), or ReasonNone.
+// Whether a disabled registration may be tried is only checked before the first
+// try of a notification, or if such tries have ended since then.
+func (a *accountState) whyNotSend(r *registration, triesDisabled bool, now time.Time) Reason {
+	if reason := cmp.Or(a.barredReason(r.Service), r.barred); reason != ReasonNone {
+		return reason
+	}
+	if (triesDisabled || !a.isRetried(r, now)) && !a.mayRetry(r, now) {
+		return ReasonDisabled
+	}
+	return ReasonNone
 }
 
 // End records the reply to the notification that Begin returned for k. It adds
@@ -161,40 +151,23 @@ func (a *accountState) End(k Key, reply Reply, now time.Time, e *Effects) Result
 		return a.endRemoved(k, reply, now, e)
 	}
 	r := a.find(k)
-	if r == nil || !r.pace.inFlight() {
+	if r == nil || !r.inFlight() {
 		return Result{Outcome: reply.Classify()}
 	}
-	p := &r.pace
 	if reply.isPartial() {
-		p.acceptParts(reply.Accepted)
+		r.pace.AcceptParts(reply.Accepted)
 	}
-	j := a.judgeReply(r, reply, now)
-	if j.failed {
-		p.recordFailure(reply, now)
-	}
-	res := Result{Outcome: j.outcome, Overtaken: p.state == paceOvertaken && reply.Missing}
-	p.recordCallReply(reply)
-	r.dropRungCalls(e)
-	if j.outcome == OutcomeAccepted || reply.Failure == ErrNoWayBack {
+	r.recordRingSign(ringSign(reply), e)
+	publish := r.pace.Publish(now)
+	res := Result{Overtaken: publish.IsOvertaken && reply.Missing}
+	res.Outcome = a.judgeReply(r, reply, &publish, now)
+	if res.Outcome == OutcomeAccepted || reply.Failure == ErrNoWayBack {
 		r.series().markSent() // the next login may be due to this push; see echoReason
 	}
-	switch j.outcome {
-	case OutcomeAccepted:
-		a.endAccepted(r, now, &res, e)
-	case OutcomeTransient:
-		a.endTransient(r, reply, j.plan, now, &res, e)
-	case OutcomeTooBig:
-		p.omitText()
-		res.RetryAt = a.retry(r, retryPlan{}, now, e)
-	case OutcomePostponed:
-		r.dropCancelled(e)
-		p.postponePublish(now, toInstant(reply.NotBefore), a.policy)
-		res.RetryAt = p.quiet.notBefore.Time()
-	case OutcomeDropped:
-		r.alerts().ForgetAll() // nothing has alerted, so Policy.ChatInterval ends
-		r.giveUp(ReasonVeto, reply.Vetoed, e)
-	default:
-		a.endError(r, reply, j.plan, now, &res, e)
+	outcome := a.applyOutcome(r, reply, &publish, now, &res, e)
+	res.RetryAt = a.endPublish(r, outcome, reply, now, e)
+	if outcome == pace.Disabled {
+		a.stopNotifying(r, e)
 	}
 	return res
 }
@@ -214,10 +187,10 @@ func (a *accountState) Interrupted(now time.Time, e *Effects) {
 	a.lastRemembered = min(a.lastRemembered, toInstant(now))
 	a.lastSessionEnd = min(a.lastSessionEnd, toInstant(now))
 	for _, r := range a.regs {
-		if r.pace.inFlight() {
-			a.retry(r, retryPlan{}, now, e)
+		if r.inFlight() {
+			a.endPublish(r, pace.Lost, Reply{}, now, e)
 		}
-		r.pace.restart(now, a.policy.traits(r).Interval)
+		r.pace.Restart(now, a.policy.traits(r).Interval)
 	}
 }
 
@@ -229,9 +202,8 @@ func (a *accountState) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
 	if a.policy.traits(s.bound).Loud || !s.needsWakeUp(a.policy) {
 		return
 	}
-	p := &s.bound.pace
-	p.add(arrival{kind: arrivalWakeUp, session: s, at: toInstant(now)}, a.policy)
-	p.schedule(timing{sendAt: toInstant(now)})
+	s.bound.pace.Add(s, &pace.Arrival{Kind: pace.WakeUp, At: toInstant(now)}, nil, a.pacing())
+	a.schedule(s.bound, pace.Timing{SendAt: toInstant(now)})
 	// The advice prolongs a session that was restored without the field Since.
 	// The default must not do that, because the phone may be lost.
 	if left := a.policy.WakeBefore - late; left > 0 && !a.policy.wakesByDefault() {
@@ -239,94 +211,50 @@ func (a *accountState) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
 	}
 }
 
-// dropExpired drops waiting stanzas that are too old. If a call can no
-// longer ring, the device is notified of a missed call instead.
-func (a *accountState) dropExpired(r *registration, now time.Time, e *Effects) {
-	p := &r.pace
-	for i := range p.waiting {
-		p.waiting[i].deleteExpiredContent(toInstant(now), a.policy)
-	}
-	if now.Before(p.waiting.firstExpiry(a.policy)) {
-		return
-	}
-	r.dropKnownCalls(now, a.policy, e)
-	if p.missExpiredCalls(now, a.policy) {
-		for i := range p.waiting {
-			for _, ps := range p.waiting[i].stanzas {
-				a.noteMissedCall(r, ps.idHash(), now)
-			}
-		}
-	}
-	r.drop(p.takeExpired(now, a.policy), ReasonTooOld, e)
+// schedule sets the time of r's waiting notification; see pace.Pacer.Schedule.
+func (a *accountState) schedule(r *registration, t pace.Timing) waitfor.Cause {
+	device := a.deviceOf(r)
+	return r.pace.Schedule(t, a.userOf(r), &device, a.pacing())
 }
 
-// prepareWaiting drops the waiting stanzas of r that must not be sent. It
-// reports whether any are left that can be sent now.
-func (a *accountState) prepareWaiting(r *registration, now time.Time, e *Effects) bool {
-	p := &r.pace
-	if !p.leaveQueue(a.isDelayed(r, now)) {
-		return false
+// dropExpired drops waiting stanzas that are too old. If a call can no longer
+// ring, the device is notified of a missed call instead, unless it knows the
+// call.
+func (a *accountState) dropExpired(r *registration, now time.Time, e *Effects) {
+	known := r.pace.WithdrawExpiredCalls(now, r.knowsCall, ReasonAcknowledged.code(), a.pacing())
+	r.drop(known, ReasonAcknowledged, e)
+	noteMissed := func(waiting pace.Bundle[*session, carriedStanza]) {
+		for id := range waiting.IDs {
+			a.noteMissedCall(r, id, now)
+		}
 	}
-	if reason := cmp.Or(a.barredReason(r.Service), r.barred); reason != ReasonNone { // R12
-		r.drop(p.takeAll(), reason, e)
-		return false
-	}
-	// A disabled registration is tried again from time to time. This is only
-	// checked before the first try of a notification, or if such tries have
-	// ended since then.
-	triesDisabled := r.isDisabled() && p.throttle.tries == 0
-	if (triesDisabled || !a.isRetried(r, now)) && !a.mayRetry(r, now) {
-		r.drop(p.takeAll(), ReasonDisabled, e)
-		return false
-	}
-	a.dropExpired(r, now, e)
-	// A call that has just expired is a missed call, and waits like a message.
-	if len(p.waiting) == 0 || a.isDelayed(r, now) {
-		return false
-	}
-	if triesDisabled {
-		r.retriedAt = toSeconds(now)
-	}
-	return true
+	r.drop(r.pace.Expire(now, noteMissed, a.pacing()), ReasonTooOld, e)
 }
 
 // describeFlight sets n to the notification that r has in flight.
-func (a *accountState) describeFlight(r *registration, n *Notification) {
-	p := &r.pace
+func (a *accountState) describeFlight(r *registration, now time.Time, n *Notification) {
+	publish := r.pace.Publish(now)
+	flight := r.pace.Flight()
 	*n = Notification{
 		Account:  a.name,
 		Key:      r.Key,
-		Class:    p.throttle.lastClass,
-		CallEnd:  p.flight.hasCallEnd(),
+		Class:    Class(publish.Class),
+		CallEnd:  flight.HasCallEnd(),
+		Count:    flight.Counts().All,
 		Unread:   int(r.unread),
-		TellZero: p.hasBadge,
+		TellZero: publish.ShowsZero,
 		Options:  r.Options,
 		Wishes:   r.Wishes,
 		Enabled:  r.enabled.Time(),
 		Contact:  a.policy.Contact,
-		Since:    p.flight.firstArrival().Time(),
-		Due:      p.flightDue().Time(),
-		Try:      int(p.throttle.tries),
+		Since:    publish.Since,
+		Due:      publish.Due,
+		Try:      publish.Try,
+		Events:   newest(flight.Events(), a.policy.Causes),
 		standIn:  a.policy.StandIn,
 	}
-	for i := range p.flight {
-		b := &p.flight[i]
-		a.prepareList(r, b)
-		n.Count += b.total()
-		n.TellZero = n.TellZero || b.updatesCount
-		n.Events = b.appendEvents(n.Events)
-	}
 	n.mayCountTooFew = !a.remembersLong(n.Since)
-	if !slices.IsSorted(n.Events) {
-		sortUnique(&n.Events)
-	}
-	n.Events = newest(n.Events, a.policy.Causes)
-	if !p.withoutText || a.policy.listsStanzas(r) {
-		n.Carried = p.numberParts()
-	}
-	if !p.withoutText {
-		a.describeContent(r, n)
-	}
+	a.describeContent(r, publish.WithoutText, n)
 }
 
 // wantedFor returns how long the notification in flight for k remains worth
@@ -338,7 +266,8 @@ func (a *accountState) wantedFor(k Key, began, now time.Time) time.Duration {
 	if r == nil || a.isRemovedInFlight(k) {
 		return 0
 	}
-	if !now.Before(r.pace.flight.firstExpiry(a.policy)) {
+	first, last := r.pace.Flight().Expiry(a.pacing())
+	if !now.Before(first) {
 		return 0
 	}
 	// If the registration was already disabled at the time of Begin, the
@@ -347,5 +276,5 @@ func (a *accountState) wantedFor(k Key, began, now time.Time) time.Duration {
 	if r.isOff() && !isRetry {
 		return 0
 	}
-	return r.pace.flight.lastExpiry(a.policy).Sub(now)
+	return last.Sub(now)
 }

@@ -44,7 +44,8 @@ func (sign *readSign) reads(hash uint64, regs []*registration) bool {
 	if !sign.needsEvidence() {
 		return true
 	}
-	// If a queue is passed on, an old copy comes to stand behind newer messages.
+	// If a queue is passed on, an old copy comes to stand behind newer
+	// messages.
 	return (inEvent || p.follows(hash, regs)) && !p.arrivedAfter.Has(hash)
 }
 
@@ -103,7 +104,7 @@ func (p *signPlace) follows(hash uint64, regs []*registration) bool {
 	}
 	// Leftovers are reported in no fixed order, so they cancel no alert. This
 	// check comes last, because it searches all pending stanzas.
-	isPending := func(r *registration) bool { return r.pace.isPending(hash) }
+	isPending := func(r *registration) bool { return r.isPending(hash) }
 	return p.source != signLeftover || !slices.ContainsFunc(regs, isPending)
 }
 

@@ -16,16 +16,7 @@ import (
 // ownedField matches the fields that only the methods of their type may change.
 // A star stands for an assignment to the whole struct.
 var ownedField = regexp.MustCompile(
-	`^((pacer|throttle|quietTime|ringEvidence|batch)\..*|` +
-		`session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim))$`)
-
-// fieldOfPart maps each struct within a batch to the field that
-// contains it. Code can change that field through a pointer to the struct.
-var fieldOfPart = map[string]string{
-	"text":          "batch.text",
-	"carriedStanza": "batch.carried",
-	"pendingStanza": "batch.stanzas",
-}
+	`^session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim)$`)
 
 // TestStateHasOneOwner checks that only their own methods and the snapshot's
 // codec change the owned fields, and that the shell changes no field of an
@@ -34,18 +25,7 @@ func TestStateHasOneOwner(t *testing.T) {
 	// Each exception excuses a single assignment, for which a method would only
 	// be a setter.
 	exceptions := []string{
-		// The registration has been read, which changes no notification.
-		"accountState.put changes pacer.keyOnly",
-		// The time is known only when all stanzas of an event have been added.
-		"pacer.schedule changes batch.since",
-		// The stanzas stay, and only leave the unread count.
-		"pacer.resetUnread changes batch.unreadWithoutID",
-		// Only the list knows that no other batch is without a session.
-		"batchList.detach changes batch.session",
-		// The parts of all batches are numbered together, after a reset.
-		"pacer.numberParts changes batch.carried",
-		"pacer.numberParts changes batch.carried",
-		// The wake-up has been handed to the pacer.
+		// The wake-up has been handed to the Pacer.
 		"accountState.wakeBeforeExpiry changes session.wakeAt",
 	}
 	var found []string
@@ -55,10 +35,6 @@ func TestStateHasOneOwner(t *testing.T) {
 		}
 		for _, field := range f.changes {
 			isStray := ownedField.MatchString(field) && typeOf(field) != typeOf(name)
-			// A list creates its batches, and clears them for reuse.
-			if field == "batch.*" && typeOf(name) == "batchList" {
-				isStray = false
-			}
 			if isStray || shellFile.MatchString(f.file) {
 				found = append(found, name+" changes "+field)
 			}
@@ -202,9 +178,6 @@ func (p *checkedPackage) changedFields(fields map[types.Object]string, e ast.Exp
 		case *ast.StarExpr:
 			e = x.X
 		case *ast.SelectorExpr:
-			if t, ok := p.info.TypeOf(x.X).(*types.Pointer); ok && fieldOfPart[p.nameOf(t)] != "" {
-				return []string{fieldOfPart[p.nameOf(t)]}
-			}
 			name := fields[p.info.Uses[x.Sel]]
 			if name != "" {
 				all = append(all, name)

@@ -8,6 +8,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -37,9 +38,9 @@ Observer      Observers Quick Omitted
 Offer         Offer.Features
 Reply         trace:Writer.Reply
 Reply         trace:readPublish
-batch         batch.merge session noRetry
 rareState     registration.pruneRare countFrom
 
+internal/pace:batch           internal/pace:batch.merge session noRetry
 internal/chats:Memory         internal/chats:Memory.Adopt
 internal/chats:Memory         internal/chats:Memory.Code
 internal/chats:Memory         internal/chats:Memory.IsEmpty
@@ -219,7 +220,8 @@ func (p *source) add(n ast.Node) bool {
 	case *ast.FuncDecl:
 		name := n.Name.Name
 		if n.Recv != nil {
-			name = lastName(n.Recv.List[0].Type) + "." + name
+			receiver, _, _ := strings.Cut(types.ExprString(n.Recv.List[0].Type), "[")
+			name = strings.TrimPrefix(receiver, "*") + "." + name
 		}
 		p.functions[name] = n
 		return false

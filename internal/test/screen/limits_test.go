@@ -20,15 +20,15 @@ var limits = map[string]limit{
 	},
 	"silence: a missed call whose publish is lost, and the app connects": {
 		story: "siskin out down: call login",
-		place: "dropRungCalls",
+		place: "recordRingSign",
 	},
 	"no ring: the publish is lost, and the app connects": {
 		story: "siskin out down: call peeks",
-		place: "dropRungCalls",
+		place: "recordRingSign",
 	},
 	"no ring: a second call hides the first": {
 		story: "siskin open busy: call nurse-call",
-		place: "alertHidesEnd",
+		place: "showsOneStanza",
 	},
 	"rings on: she has answered on a client without push": {
 		story: "siskin asleep accepts: call laptop-proceeds",
@@ -40,11 +40,11 @@ var limits = map[string]limit{
 	},
 	"rings on: another call hides the end": {
 		story: "siskin asleep slow: call nurse-call hangup",
-		place: "alertHidesEnd",
+		place: "showsOneStanza",
 	},
 	"rings on: an alert hides the end that is tried again": {
 		story: "siskin out quick: call line busy hangup",
-		place: "alertHidesEnd",
+		place: "showsOneStanza",
 	},
 	"rings on: the call's publish has failed, and the session had the call": {
 		story: "plain asleep busy: call resumes-noack dies laptop-proceeds",

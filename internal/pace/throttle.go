@@ -1,4 +1,4 @@
-package push
+package pace
 
 import (
 	"time"
@@ -12,11 +12,11 @@ import (
 // and its failure begins one of four further waits:
 //
 //	wait     follows                               length
-//	pause    each publish                          ServiceTraits.Interval
-//	retry    a failure, such as a timeout          accountState.retryWait
-//	block    an error that blames the device       accountState.retryWait
-//	hold     such an error that drops the alert    accountState.retryWait
-//	service  policy-violation after another error  accountState.temporaryBlock
+//	pause    each publish                          Device.Interval
+//	retry    a failure, such as a timeout          Pacer.retryWait
+//	block    an error that blames the device       Pacer.retryWait
+//	hold     such an error that drops the alert    Pacer.retryWait
+//	service  policy-violation after another error  throttle.serviceBlock
 //
 // The last one outwaits a service block, during which the push service refuses
 // the device. The next publish begins when its waits are over. Nothing
@@ -36,8 +36,8 @@ import (
 // An enable that ends a block or a hold also ends the pause. There is no pause
 // before a call, or after a publish that was too big or that the host has
 // delayed. A retry that ends within the pause counts as a block.
-// accountState.limitRetryWait says how far a recent alert shortens a wait.
-// Engine.Close usually does not flush after an error reply; see flushOptions.
+// Pacer.limitRetryWait says how far a recent alert shortens a wait. A flush
+// ends the wait after an error reply only if FlushOptions.Refused is set.
 //
 // The throttle keeps deadlines, instead of computing them from the waiting
 // stanzas. So a wait stays short if the user reads the alert that has shortened
@@ -78,7 +78,7 @@ func (t *throttle) backsOff(now time.Time) bool {
 // wakeEvery is the minimum time between two silent wake-ups of a device. If
 // wake-ups used up the limit of a push service such as fpush, they would delay
 // messages and calls.
-const wakeEvery = fpushInterval
+const wakeEvery = FpushInterval
 
 // wakeAt returns the earliest time, from sendAt on, for a silent wake-up.
 func (t *throttle) wakeAt(sendAt instant) instant {
@@ -93,7 +93,7 @@ func (t *throttle) recordPublish(now time.Time, class Class, interval time.Durat
 	t.lastPublish = toInstant(now)
 	t.tries++
 	t.endRetryWait()
-	if class == ClassPlain {
+	if class == Plain {
 		t.lastWake = toSeconds(now)
 	}
 	if interval > 0 {
@@ -169,69 +169,6 @@ func (t *throttle) restart(now time.Time, interval time.Duration) {
 	t.shortenBackoff()
 }
 
-// newAlertWait is how long a new alert waits after a failed try. It is half of
-// the default Policy.RetryMax, so a lively chat causes about as many tries as
-// one message does early in an outage. It also outlasts the pause of two
-// minutes for which Mozilla's push service asks (RETRY_AFTER_PERIOD in
-// autoendpoint/src/error.rs of autopush-rs).
-const newAlertWait = 150 * time.Second
-
-// limitRetryWait keeps a recent alert from sharing the long wait of an old one,
-// because the push service may work again. Two tries are at most twice as far
-// apart as the newest alert was old at the first of them. That limit is never
-// below newAlertWait, Policy.RetryMin or minWait.
-//
-// For example, a message arrives after six hours of errors. It is tried at
-// once, or newAlertWait after the last try. Further tries follow after 2.5, 5,
-// 15 and 45 minutes, until the usual wait is the shorter one.
-//
-// Limit: If no reply has shown a service block yet, an early try can meet that
-// block and lengthen it.
-func (a *accountState) limitRetryWait(r *registration, minWait time.Duration) {
-	newest := r.pace.waiting.latestAlert()
-	if newest == 0 || !a.mayRetryEarly(r) {
-		return
-	}
-	t := &r.pace.throttle
-	age := time.Duration(t.lastPublish - newest) // negative if it has not been tried
-	limit := max(2*age, newAlertWait, a.policy.RetryMin, minWait)
-	if t.tries == 0 && r.usesFpush() {
-		// The failed alert was read, so no retry has shown whether its error
-		// has begun a service block. The extra minute is for the time of the
-		// reply.
-		limit = max(limit, fpushBlock+time.Minute)
-	}
-	limit = limit.Truncate(time.Millisecond) // see jitter
-	t.shortenRetry(limit, a.policy.traits(r).Interval)
-}
-
-// mayRetryEarly reports whether a recent alert may shorten the wait of r.
-func (a *accountState) mayRetryEarly(r *registration) bool {
-	switch t := &r.pace.throttle; {
-	case t.lastPublish == 0: // the publish was inherited, and its wait is short
-		return false
-	case t.serviceBlocks: // a try could lengthen that block
-		return false
-	case t.isBlocked():
-		return !a.isNearlyDisabled(r) // a try could disable r
-	}
-	return true
-}
-
-// keptWait returns how much of the wait after a transient failure remains even
-// if the stanzas in flight are recent.
-func (p *pacer) keptWait(reply Reply, wait time.Duration) time.Duration {
-	switch {
-	case p.waiting.latestAlert() != 0: // that alert has not been tried yet
-		return 0
-	case p.flight.class() == ClassUrgent: // the waits have begun anew for the call
-		return wait
-	case reply.Missing && reply.Failure != ErrNotReached: // each try may ring
-		return wait / 2
-	}
-	return 0
-}
-
 // shortenRetry limits the time between the last publish and the next try.
 func (t *throttle) shortenRetry(limit, interval time.Duration) {
 	if latest := t.lastPublish + instant(limit); latest < t.retryAt {
@@ -281,7 +218,7 @@ func (t *throttle) recordNewToken() {
 }
 
 // This part counts the tries and the failures. They determine the length of the
-// next wait; see accountState.retryWait.
+// next wait; see Pacer.retryWait.
 
 // undoPublish takes back the try and the pause of a publish that was not sent.
 func (t *throttle) undoPublish() {
@@ -289,7 +226,7 @@ func (t *throttle) undoPublish() {
 	t.endWaits()
 }
 
-// assumeClass sets the class of a publish that another pacer has begun.
+// assumeClass sets the class of a publish that another Pacer has begun.
 func (t *throttle) assumeClass(c Class) { t.lastClass = c }
 
 // recordSuccess forgets all failures.
@@ -300,11 +237,11 @@ func (t *throttle) recordSuccess() {
 
 // recordFailure records an error reply, or a missing reply. A publish that was
 // cut short begins no series of failures.
-func (t *throttle) recordFailure(reply Reply, wasCutShort bool, now time.Time) {
+func (t *throttle) recordFailure(isAnswered, wasCutShort bool, now time.Time) {
 	if !wasCutShort {
 		t.failingSince = t.seriesStart(now)
 	}
-	if reply.Answered() {
+	if isAnswered {
 		t.lastError = toSeconds(now)
 	}
 }
@@ -312,7 +249,8 @@ func (t *throttle) recordFailure(reply Reply, wasCutShort bool, now time.Time) {
 // seriesStart returns the start of the series to which a failure now belongs.
 func (t *throttle) seriesStart(now time.Time) instant {
 	// Two tries of a notification are at most an hour apart (see
-	// Policy.minRetryWait). An older error belongs to an earlier notification.
+	// Settings.minRetryWait). An older error belongs to an earlier
+	// notification.
 	isOver := t.tries == 1 && now.Sub(t.lastError.Time()) > time.Hour
 	if t.failingSince == 0 || isOver {
 		return toInstant(now)

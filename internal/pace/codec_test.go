@@ -1,0 +1,147 @@
+package pace
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/snapshot"
+)
+
+// codeAll codes all sections of p, in the order of their tags in an account.
+func codeAll(codec *snapshot.Codec, p *testPacer, hasUnread bool) {
+	c := Codec[string, content]{
+		Codec: codec, Sessions: []string{"s1", "s2"}, Reasons: reasonNames,
+		Settings: &Settings{ShowsSender: true, ShowsBody: true},
+	}
+	section := func(s Section) func(*snapshot.Codec, *testPacer) {
+		return func(*snapshot.Codec, *testPacer) { c.Section(s, 0, p) }
+	}
+	codeContent := func(v *content) bool {
+		snapshot.Number(codec, &v.class, Urgent)
+		codec.String(&v.body)
+		return true
+	}
+	all := func(*content) bool { return true }
+	sections := snapshot.Sections[*testPacer]{
+		2: func(*snapshot.Codec, *testPacer) {
+			if c.Entry(0, hasUnread || c.HasState(p)) {
+				c.State(p, hasUnread)
+			}
+		},
+		3:  func(*snapshot.Codec, *testPacer) { c.Badge(0, p, hasUnread) },
+		5:  section(LastPublish),
+		7:  section(ArrivalTimes),
+		9:  func(*snapshot.Codec, *testPacer) { c.Delays(0, p, new(bool), false) },
+		11: func(*snapshot.Codec, *testPacer) { c.Contents(0, p, false, all, codeContent) },
+		13: section(RingEvidence),
+		15: section(Waiver),
+		17: section(Parts),
+		19: section(Fetch),
+		21: section(Renewal),
+		23: section(ServiceBlocks),
+		25: section(CoveredTexts),
+	}
+	sections.Code(codec, p)
+}
+
+// restore returns the Pacer that results from a snapshot of p.
+func restore(p *testPacer, hasUnread bool) (*testPacer, error) {
+	w := snapshot.NewWriter(nil)
+	codeAll(w, p, hasUnread)
+	restored := new(testPacer)
+	r := snapshot.NewReader(w.Bytes())
+	codeAll(r, restored, hasUnread)
+	if err := r.Err(); err != nil {
+		return nil, err
+	}
+	return restored, Check(restored)
+}
+
+// pendingPacer returns a Pacer with notifications that wait and are in flight.
+func pendingPacer() *testPacer {
+	p := &testPacer{sendAt: 50, state: InFlight}
+	p.waiting = testList{{
+		stanzas: []Stanza{{hash: 8 | 1, event: 1}}, unreadWithoutID: 1,
+		count: [3]int32{Important: 2}, latest: [3]instant{Important: 50},
+	}}
+	p.flight = testList{
+		{
+			session: "s1", noRetry: true, wakes: true, stanzas: []Stanza{{hash: 16, event: 1}},
+			count: [3]int32{1}, latest: [3]instant{50},
+		},
+		{session: "s1", wakes: true, latest: [3]instant{50}},
+	}
+	return p
+}
+
+// TestCheck checks that snapshots are refused if they are well-formed, but
+// violate an invariant.
+func TestCheck(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		change func(p *testPacer)
+		valid  bool
+	}{
+		{"no change", func(*testPacer) {}, true},
+		{"final batch after another", func(p *testPacer) { slices.Reverse(p.flight) }, true},
+		{"two batches of a session", func(p *testPacer) { p.flight[0].noRetry = false }, false},
+		{"two batches of a session and a final one", func(p *testPacer) {
+			p.flight = testList{p.flight[1], p.flight[0], p.flight[1]}
+		}, false},
+		{"two batches without a session", func(p *testPacer) {
+			p.waiting = append(p.waiting, p.waiting[0])
+		}, false},
+		{"empty batch", func(p *testPacer) {
+			p.flight[1].wakes, p.flight[1].latest = false, [3]instant{}
+		}, false},
+		{"too many unread", func(p *testPacer) { p.waiting[0].unreadWithoutID = 3 }, false},
+		{"waiting without sendAt", func(p *testPacer) { p.sendAt = 0 }, false},
+		{"unknown class", func(p *testPacer) { p.waiting[0].stanzas[0].hash = 8 | 3 }, false},
+		{"stanzas above count", func(p *testPacer) { p.flight[0].count[Plain] = 0 }, false},
+		{"latest without count", func(p *testPacer) { p.waiting[0].latest[Urgent] = 50 }, false},
+		{"count without latest", func(p *testPacer) { p.waiting[0].count[Plain] = 1 }, false},
+	} {
+		p := pendingPacer()
+		c.change(p)
+		_, err := restore(p, true)
+		assert.Equal(t, c.valid, err == nil, "%s: %v", c.name, err)
+	}
+}
+
+// TestCodecFields checks that a snapshot contains each field, even if all other
+// fields are zero.
+func TestCodecFields(t *testing.T) {
+	wake := func(updatesCount bool) testList {
+		return testList{{wakes: true, updatesCount: updatesCount, latest: [3]instant{50}, since: 50}}
+	}
+	for i, p := range []testPacer{
+		{hasBadge: true},
+		{throttle: throttle{pausedUntil: 60}},
+		{throttle: throttle{lastError: 1234}},
+		{throttle: throttle{lastWake: 7}},
+		{quiet: quietTime{notBefore: 60}},
+		{quiet: quietTime{grace: time.Second}},
+		{waiting: wake(false), sendAt: 50},
+		{waiting: wake(true), sendAt: 50},
+		{flight: wake(false), state: InFlight},
+		{flight: wake(true), state: InFlight},
+	} {
+		restored, err := restore(&p, false)
+		require.NoError(t, err, "case %d", i)
+		expect(t, fmt.Sprint("case ", i), restored, &p)
+	}
+}
+
+// Earlier versions also stored the text of silent wake-ups.
+func TestCodecDropsTextOfWakeUp(t *testing.T) {
+	p := pendingPacer()
+	p.flight[0].text = &text{at: 50, hash: 16, sender: "romeo@example.net", body: "sealed"}
+	restored, err := restore(p, true)
+	require.NoError(t, err)
+	expect(t, "text", restored.flight[0].text, &text{at: 50, hash: 16, sender: "romeo@example.net"})
+}
