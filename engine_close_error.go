@@ -123,7 +123,7 @@ func (c *closer) removeAccounts() error {
 	lost.tooSlow = e.keeping.isOnlySlow(end, lost.unkept)
 	lost.unkept += int(e.restoring.replaced.Load())
 	if e.keeper != nil {
-		lost.unanswered = e.dispatcher.unanswered()
+		lost.unanswered = e.dispatcher.scheduler.Unanswered()
 	}
 	mayRingTwice := lost.unkept+lost.unanswered > 0 || lost.leftOut != leftOutHistories{}
 	if len(lost.Unsent)+len(lost.Undecided) == 0 && !mayRingTwice {

@@ -92,7 +92,7 @@ func (c *closer) flush(ctx context.Context, accounts []*entry, retriesRefused bo
 		e.reschedule(en)
 		en.shard.mu.Unlock()
 	}
-	e.dispatcher.retryNow()
+	e.dispatcher.scheduler.EndPauses()
 }
 
 // finishesWithin waits until no work is left, and returns true. It returns
@@ -142,7 +142,7 @@ func (e *Engine) isUnfinished(en *entry) bool {
 		if r.inFlight() || r.hasMissing() {
 			return true
 		}
-		if !r.hasWaiting() || e.dispatcher.hasStoppedSending() {
+		if !r.hasWaiting() || e.dispatcher.scheduler.HasStoppedSending() {
 			continue
 		}
 		// If there is a Keeper, a delayed notification is left to it.
@@ -159,5 +159,5 @@ func (e *Engine) isUnfinished(en *entry) bool {
 // Limit: While Store.Update keeps failing for an account, its timers still run.
 // Close can then report the account although the Keeper has it.
 func (e *Engine) isHandedOver(en *entry) bool {
-	return en.isKnownAsKept() && e.dispatcher.hasStoppedSending() && !e.isUnfinished(en)
+	return en.isKnownAsKept() && e.dispatcher.scheduler.HasStoppedSending() && !e.isUnfinished(en)
 }

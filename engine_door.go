@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 	"github.com/xmpp-push/push/internal/inside/door"
-	"github.com/xmpp-push/push/internal/sendqueue"
 	"github.com/xmpp-push/push/internal/waitfor"
 )
 
@@ -88,6 +88,12 @@ type bothSpellingsKey struct{}
 
 // hasBothSpellings reports whether ctx comes from WithBothSpellings.
 func hasBothSpellings(ctx context.Context) bool { return ctx.Value(bothSpellingsKey{}) != nil }
+
+// QueueLimits returns the limits of a push service's queue under a policy.
+func (internals) QueueLimits(p *Policy) sendqueue.Limits { return p.resolve().queueLimits() }
+
+// QueueResult returns what a reply shows about its push service.
+func (internals) QueueResult(r Reply) sendqueue.Result { return r.queueResult() }
 
 // Waited returns what n has waited for.
 func (internals) Waited(n *Notification) waitfor.Cause { return n.waited }

@@ -53,9 +53,9 @@ func (a *accountState) Next() time.Time {
 
 // Due drops notifications that are too old, and appends to keys the
 // registrations to notify. The caller calls Begin for each of them as soon as
-// [Service.Admit] allows it. Until then, Due does not return the registration
-// again, unless a phone call or a stanza of another sender has arrived, with
-// which it may go earlier.
+// its push service has a slot for it. Until then, Due does not return the
+// registration again, unless a phone call or a stanza of another sender has
+// arrived, with which it may go earlier.
 //
 // An account may use only a part of a push service's slots (see
 // Policy.ServiceInFlight). Due returns further registrations of that service

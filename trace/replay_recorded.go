@@ -157,9 +157,7 @@ func (r *Replay) recordedSent(s *Sent, now time.Time) {
 		n.Unread = s.Unread
 	}
 	// The Engine has sent the publish, so it is in flight in any case.
-	if svc := r.service(s.Service); !svc.gate.AdmitCall() {
-		svc.unadmitted++
-	}
+	r.service(s.Service).recorded++
 	r.outputPublish(n, now)
 	r.addFlight(a, now, time.Time{}, nil)
 	a.flights[s.Key].onlyRecorded = !ok

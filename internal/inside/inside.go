@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 	"github.com/xmpp-push/push/internal/inside/door"
-	"github.com/xmpp-push/push/internal/sendqueue"
 )
 
 // Push reaches the unexported parts of an Engine, a Decision and a

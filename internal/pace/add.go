@@ -3,7 +3,7 @@ package pace
 import (
 	"time"
 
-	"github.com/xmpp-push/push/internal/sendqueue"
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 	"github.com/xmpp-push/push/internal/unixtime"
 	"github.com/xmpp-push/push/internal/waitfor"
 )

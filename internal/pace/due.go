@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/deadline"
-	"github.com/xmpp-push/push/internal/sendqueue"
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 	"github.com/xmpp-push/push/internal/waitfor"
 )
 

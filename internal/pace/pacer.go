@@ -1,7 +1,7 @@
 package pace
 
 import (
-	"github.com/xmpp-push/push/internal/sendqueue"
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 )
 
 // This file contains the state of a Pacer.

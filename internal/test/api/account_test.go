@@ -49,16 +49,6 @@ func TestDefaultPolicy(t *testing.T) {
 	assert.Equal(t, 40, n.Count)
 	assert.Len(t, n.Events, 32)
 	assert.EqualValues(t, 8, n.Events[0])
-
-	s := NewService(nil)
-	for range 64 {
-		ok, _ := s.Admit(newYear)
-		require.True(t, ok)
-	}
-	ok, at := s.Admit(newYear)
-	assert.False(t, ok)
-	assert.Zero(t, at)
-	assert.Equal(t, 64, s.InFlight())
 }
 
 // TestAccountMemoryIsBounded checks that an account's memory is limited,

@@ -79,7 +79,6 @@ func typeOf(name string) string {
 func (p *checkedPackage) functions() map[string]function {
 	fields := make(map[types.Object]string)
 	p.addFields(fields, p.pkg.Scope().Lookup("accountState").Type())
-	p.addFields(fields, p.pkg.Scope().Lookup("Service").Type())
 	all := make(map[string]function)
 	for _, file := range p.files {
 		for _, d := range file.Decls {

@@ -43,7 +43,9 @@ func TestCoreIsPure(t *testing.T) {
 		"account_overdue.go uses sync.Pool",
 	}
 	found := checkRoot(t).impurities()
-	for _, name := range []string{"chats", "recent", "seen", "snapshot", "unixtime"} {
+	for _, name := range []string{
+		"chats", "dispatch/sendqueue", "pace", "recent", "seen", "snapshot", "unixtime",
+	} {
 		found = append(found, checkPackage(t, "../../"+name).impurities()...)
 	}
 	assert.ElementsMatch(t, exceptions, found)

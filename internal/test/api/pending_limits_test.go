@@ -12,9 +12,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
@@ -24,39 +25,25 @@ import (
 
 const hostileAccount = "mallory@example.com"
 
-// TestServiceEnd checks which replies count against a push service.
-func TestServiceEnd(t *testing.T) {
-	now := time.Unix(1000, 0)
-	tests := []struct {
-		reply  Reply
-		counts bool // against the service
-		clears bool // earlier failures
-	}{
-		{Reply{}, false, true},
-		{Reply{Type: "wait", Condition: "resource-constraint"}, false, true},
-		{Reply{Missing: true, Failure: ErrNoWayBack}, false, true},
-		{Reply{Missing: true, Failure: ErrUnsendable}, false, false},
-		{Reply{Vetoed: "no"}, false, false},
-		{Reply{NotBefore: now}, false, false},
-		{Reply{Missing: true}, true, false},
-		{Reply{Missing: true, Failure: ErrNotReached}, true, false},
-		{Reply{Type: "cancel", Condition: "remote-server-not-found"}, true, false},
-	}
-	for _, tt := range tests {
-		s := NewService(&Policy{BreakAfter: 2})
-		publish := func(account string, reply Reply) {
-			s.AdmitCall()
-			s.End(account, reply, now)
-		}
-		for range 10 {
-			publish("first", Reply{Missing: true})
-		}
-		assert.False(t, s.Broken(), "after the failures of one account")
-		publish("second", tt.reply)
-		assert.Equal(t, tt.counts, s.Broken(), "after %+v", tt.reply)
-		publish("third", Reply{Missing: true})
-		assert.Equal(t, !tt.clears, s.Broken(), "after %+v and a missing reply", tt.reply)
-		assert.Zero(t, s.InFlight())
+// TestQueueResult checks what each kind of reply shows about its push service.
+func TestQueueResult(t *testing.T) {
+	for reply, want := range map[Reply]sendqueue.Result{
+		{}: sendqueue.Accepted,
+
+		{Type: "cancel", Condition: "item-not-found"}:      sendqueue.Rejected,
+		{Type: "wait", Condition: "recipient-unavailable"}: sendqueue.Rejected,
+		{Type: "wait", Condition: "policy-violation"}:      sendqueue.Refused,
+		{Type: "wait", Condition: "resource-constraint"}:   sendqueue.Refused,
+		{Type: "cancel"}:                                       sendqueue.Refused,
+		{Missing: true, Failure: ErrNoWayBack}:                 sendqueue.Refused,
+		{Missing: true, Failure: ErrUnsendable}:                sendqueue.Unsendable,
+		{Vetoed: "no"}:                                         sendqueue.Unsent,
+		{NotBefore: newYear}:                                   sendqueue.Unsent,
+		{Missing: true}:                                        sendqueue.Missing,
+		{Missing: true, Failure: ErrNotReached}:                sendqueue.Missing,
+		{Type: "cancel", Condition: "remote-server-not-found"}: sendqueue.Missing,
+	} {
+		assert.Equal(t, want, inside.Push.QueueResult(reply), "%+v", reply)
 	}
 }
 
@@ -376,29 +363,6 @@ func TestReservedSlots(t *testing.T) {
 	}
 }
 
-// TestServicePauses checks that the pauses grow only with each probe, and not
-// with a call, or with a publish that was sent before the service broke.
-func TestServicePauses(t *testing.T) {
-	start := time.Unix(1000, 0)
-	s := NewService(&Policy{BreakAfter: 2})
-	for range 4 {
-		s.AdmitCall()
-	}
-	for _, account := range []string{"a", "b"} {
-		s.End(account, Reply{Missing: true}, start)
-	}
-	for _, account := range []string{"c", "d"} { // these were sent before it broke
-		s.End(account, Reply{Missing: true}, start.Add(15*time.Second))
-	}
-	for _, step := range []struct{ at, until int }{{25, 45}, {30, 45}, {45, 85}} { // seconds
-		now := start.Add(time.Duration(step.at) * time.Second)
-		s.AdmitCall()
-		s.End("a", Reply{Missing: true}, now)
-		_, until := s.Admit(now)
-		assert.EqualValues(t, step.until, until.Sub(start).Seconds(), "at %d s", step.at)
-	}
-}
-
 // TestNoWayBack checks that a closed way back delays no device, repeats each
 // publish twice, and is logged as a warning.
 func TestNoWayBack(t *testing.T) {
@@ -423,58 +387,6 @@ func TestNoWayBack(t *testing.T) {
 		assert.EqualValues(t, 3*accounts, sent.Load())
 		assert.Equal(t, accounts, strings.Count(log.String(), "no way back: open the port"))
 	})
-}
-
-// TestZeroServiceAdmits checks that either method can be the first one that is
-// called on the zero Service.
-func TestZeroServiceAdmits(t *testing.T) {
-	ok, _ := new(Service).AdmitFairly(newYear, 0)
-	assert.True(t, ok)
-	assert.True(t, new(Service).AdmitCall())
-}
-
-// TestServicePausesAfterCancel cancels the publishes that were admitted when
-// the service broke. The pauses between the tries must still grow.
-func TestServicePausesAfterCancel(t *testing.T) {
-	s := NewService(&Policy{BreakAfter: 1, ProbeEvery: 10 * time.Second})
-	for range 5 {
-		s.AdmitCall()
-	}
-	s.End(juliet, Reply{Missing: true}, newYear)
-	for range 4 {
-		s.Cancel()
-	}
-	now := newYear
-	for range 2 {
-		_, now = s.Admit(now)
-		ok, _ := s.Admit(now)
-		require.True(t, ok)
-		s.End(juliet, Reply{Missing: true}, now)
-	}
-	_, next := s.Admit(now)
-	assert.Greater(t, next.Sub(now), 10*time.Second)
-}
-
-// TestServicePauseNeedsTwoAccounts checks that AdmitFairly pauses a broken
-// service only when the tries of two accounts have failed.
-func TestServicePauseNeedsTwoAccounts(t *testing.T) {
-	s := NewService(&Policy{BreakAfter: 2, ProbeEvery: 10 * time.Second})
-	fail := func(account string, now time.Time) {
-		ok, _ := s.AdmitFairly(now, 0)
-		require.True(t, ok, account)
-		s.End(account, Reply{Missing: true}, now)
-	}
-	fail(juliet, newYear)
-	fail("romeo@example.com", newYear)
-
-	now := newYear.Add(10 * time.Second)
-	for range 3 {
-		fail(juliet, now)
-	}
-	fail("romeo@example.com", now)
-	ok, until := s.AdmitFairly(now, 0)
-	assert.False(t, ok)
-	assert.Equal(t, now.Add(20*time.Second), until)
 }
 
 // TestClosePausesBrokenService checks that Close tries a broken service at

@@ -209,7 +209,7 @@ var exportedFuncs = map[string]any{
 	"ArchiveID": ArchiveID, "CheckEvent": CheckEvent, "Classify": Classify, "Enroll": Enroll,
 	"Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New,
 	"NewMemoryStore": NewMemoryStore, "ShelfOf": ShelfOf,
-	"NewService": NewService, "Observers": Observers,
+	"Observers":        Observers,
 	"ParseAffiliation": ParseAffiliation, "ParseDisplayed": ParseDisplayed,
 	"ReadDisplayed": ReadDisplayed, "ParseRequest": ParseRequest, "ParseStanza": ParseStanza,
 	"ReadAffiliation": ReadAffiliation, "ReadReply": ReadReply, "ReadRequest": ReadRequest,
@@ -229,7 +229,7 @@ var exportedTypes = []any{
 	new(Outcome), new(Ping), new(Policy), new(PublishIQ), new(PublishMessage), new(PublisherFunc),
 	new(PushDisable), new(PushEnable), new(Reason), new(RegistrationCounts), new(Reply),
 	new(PartialError),
-	new(ReplyError), new(Request), new(Revival), new(Router), new(Rule), new(Service),
+	new(ReplyError), new(Request), new(Revival), new(Router), new(Rule),
 	new(SessionActive), new(SessionClose), new(SessionOpen), new(SessionPresence),
 	new(SessionRestored), new(SessionStatus), new(Stanza),
 	new(Failure),
@@ -540,22 +540,6 @@ func TestNilEffectsOfDrops(t *testing.T) {
 	assert.Empty(t, a.Due(now.Add(169*time.Hour), nil, nil))
 	a.Load(nil, now, nil)
 	assert.Empty(t, a.Registrations())
-}
-
-// TestZeroService checks that the zero Service uses the default policy.
-func TestZeroService(t *testing.T) {
-	now := newYear
-	var s Service
-	for range 64 {
-		ok, _ := s.Admit(now)
-		require.True(t, ok)
-	}
-	ok, _ := s.Admit(now)
-	assert.False(t, ok)
-	for _, account := range []string{"a", "b", "c", "d", "e"} {
-		s.End(account, Reply{Missing: true}, now)
-	}
-	assert.True(t, s.Broken())
 }
 
 // With a default Store in memory, a restart would lose all phones.

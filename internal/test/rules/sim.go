@@ -9,8 +9,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 	"github.com/xmpp-push/push/internal/inside"
-	"github.com/xmpp-push/push/internal/sendqueue"
 )
 
 // sim runs Accounts without an Engine, as a cluster does. It has no goroutines,
@@ -55,7 +55,6 @@ type simAccount struct {
 }
 
 type simService struct {
-	gate  *push.Service
 	name  string
 	queue *sendqueue.Queue
 	at    time.Time // when to ask the service again
@@ -111,8 +110,7 @@ func (s *sim) service(name string) *simService {
 			return v
 		}
 	}
-	v := &simService{gate: push.NewService(s.policy), name: name}
-	v.queue = sendqueue.NewQueue(v.gate, s.policy.ServiceInFlight == 0)
+	v := &simService{name: name, queue: sendqueue.NewQueue(inside.Push.QueueLimits(s.policy))}
 	s.services = append(s.services, v)
 	return v
 }
@@ -229,7 +227,7 @@ func (s *sim) publish(v *simService, p *sendqueue.Publish) {
 	f.at = s.now.Add(wait)
 	s.flights = append(s.flights, f)
 	// In an Engine, all probes of a broken service start before one has failed.
-	if wait == 0 && !v.gate.Broken() {
+	if wait == 0 && !v.queue.Broken() {
 		s.end(f)
 	}
 }
@@ -240,15 +238,11 @@ func (s *sim) end(f *flight) {
 	var e push.Effects
 	res := f.a.End(f.k, f.reply, s.now, &e)
 	v := s.service(f.k.Service)
-	result := sendqueue.ResultOf(f.reply.Type, f.reply.Condition)
+	result := inside.Push.QueueResult(f.reply)
 	if f.recalled {
 		result = sendqueue.Unsent
-	} else if !f.reply.Answered() {
-		result = sendqueue.Missing
 	}
-	if v.queue.End(f.slot, result, s.now) {
-		v.gate.End(f.a.name, f.reply, s.now)
-	}
+	v.queue.End(f.slot, result, s.now)
 	s.replied(f, res)
 	s.effects(f.a, &e)
 	s.pump(v)

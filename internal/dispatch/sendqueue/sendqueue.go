@@ -1,6 +1,9 @@
 // Package sendqueue decides which notification is sent next to one push
 // service. It has no clock, goroutines or locks.
 //
+// A gate limits the publishes in flight, and pauses a service that has stopped
+// replying (gate.go).
+//
 // A service can ignore some devices and answer for all others. Such a publish
 // keeps its slot for half a minute. Three rules keep it from delaying others:
 //
@@ -15,10 +18,10 @@
 //
 // One line of a large room causes a crowd of notifications. They wait behind
 // all others, unless those never end (lanes.go). While the service keeps up, a
-// window adds slots for first tries (window.go). The Gate knows nothing of
+// window adds slots for first tries (window.go). The gate knows nothing of
 // those. So calls and the tests of a silent service have room, however many
 // publishes were in flight when it fell silent. Publishes of Push 2.0 have no
-// replies that could guide a window, so they get only the Gate's slots
+// replies that could guide a window, so they get only the gate's slots
 // (silent.go).
 package sendqueue
 
@@ -32,14 +35,20 @@ import (
 // patience is the time in which a service that works usually answers.
 const patience = time.Second
 
-// A Gate grants the slots of a push service. *push.Service implements it.
-type Gate interface {
-	AdmitFairly(now time.Time, repeats int) (ok bool, retryAt time.Time)
-	AdmitCall() bool
-	Cancel()
-	InFlight() int
-	Limit() int
-	Broken() bool
+// Limits contains the settings of a Queue. They never change.
+type Limits struct {
+	// Slots limits the publishes in flight while the service works.
+	Slots int
+	// Adapts lets the Queue exceed Slots while the service keeps up.
+	Adapts bool
+	// BreakAfter is the number of accounts without a reply at which the service
+	// counts as broken.
+	BreakAfter int
+	// ProbeEvery is the first pause of a broken service.
+	ProbeEvery time.Duration
+	// MaxLent limits the publishes that have lent their slot and are not ready.
+	// Beyond it, only calls begin.
+	MaxLent int
 }
 
 // A Device is a registration at the push service.
@@ -73,17 +82,14 @@ const (
 // A Queue contains the notifications that wait for a push service, and the
 // publishes that have a slot. It must be created with NewQueue.
 type Queue struct {
-	// MaxLent limits the publishes that have lent their slot and are not ready.
-	// Beyond it, only calls begin.
-	MaxLent int
-
-	gate   Gate
-	slots  int  // the Gate's limit while the service works
-	adapts bool // the window is used
-	window window
+	slots   int  // the gate's limit while the service works
+	adapts  bool // the window is used
+	maxLent int
+	gate    gate
+	window  window
 
 	waiting lanes
-	sent    list          // the publishes with a slot of the Gate, oldest first
+	sent    list          // the publishes with a slot of the gate, oldest first
 	used    [numLanes]int // the number of these publishes, by lane
 	beyond  list          // the publishes with a slot of the window, oldest first
 	lent    int           // the number of publishes that have lent their slot
@@ -102,14 +108,16 @@ type Queue struct {
 	overloadEnd time.Time
 }
 
-// NewQueue returns a Queue for a Gate that has not been used. If adapts is set,
-// the Queue exceeds the Gate's limit while the service keeps up.
-func NewQueue(g Gate, adapts bool) *Queue {
-	return &Queue{gate: g, slots: g.Limit(), adapts: adapts, window: window{base: g.Limit()}}
+// NewQueue returns a Queue for a push service that is assumed to work.
+func NewQueue(l Limits) *Queue {
+	return &Queue{
+		slots:   l.Slots,
+		adapts:  l.Adapts,
+		maxLent: l.MaxLent,
+		gate:    newGate(l),
+		window:  window{base: l.Slots},
+	}
 }
-
-// Slots returns the Gate's limit while the service works.
-func (q *Queue) Slots() int { return q.slots }
 
 // Add adds the notification of a device at the end of a lane, or at its front
 // if it has already had its turn. If the device still waits, it can only move
@@ -125,6 +133,15 @@ func (q *Queue) Remove(d Device) {
 
 // Waiting returns the number of notifications that wait.
 func (q *Queue) Waiting() int { return len(q.waiting.byDevice) }
+
+// InFlight returns the number of publishes that have a slot of the gate.
+func (q *Queue) InFlight() int { return q.gate.inFlight }
+
+// Broken reports whether the service has stopped replying.
+func (q *Queue) Broken() bool { return q.gate.isBroken() }
+
+// EndPause lets a broken service be tried at once.
+func (q *Queue) EndPause() { q.gate.endPause() }
 
 // Next returns the notification to send now. It has a slot, so the caller must
 // pass it to End. If Next returns nil, call it again after Add and End, and at
@@ -156,19 +173,19 @@ func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
 	return p, deadline.Earlier(retryAt, extraAt)
 }
 
-// findSlot returns the slot that p gets now. If the Gate has no slot because it
+// findSlot returns the slot that p gets now. If the gate has no slot because it
 // pauses, findSlot also returns the end of the pause.
 func (q *Queue) findSlot(p *Publish, now time.Time) (_ slot, retryAt time.Time) {
 	w := &q.window
 	var ok bool
 	switch {
 	case p.Lane == Call:
-		ok = q.gate.AdmitCall()
+		ok = q.gate.admitCall()
 	case q.beyond.len > w.extra && q.sent.len+q.beyond.len >= q.slots+w.extra && q.mayUseWindow(p):
-		// The window has shrunk. If the Gate's slots did not wait for that, a
+		// The window has shrunk. If the gate's slots did not wait for that, a
 		// service that refuses at once would refuse the whole crowd.
 	case p.Lane != Further || q.hasRoomForFurther():
-		ok, retryAt = q.gate.AdmitFairly(now, q.uncounted(p.Lane))
+		ok, retryAt = q.gate.admit(now, q.uncounted(p.Lane))
 	}
 	switch {
 	case ok:
@@ -182,14 +199,11 @@ func (q *Queue) findSlot(p *Publish, now time.Time) (_ slot, retryAt time.Time) 
 // mayUseWindow reports whether p may get a slot of the window. A silent publish
 // may not, because nothing shows how long it waits in the service.
 func (q *Queue) mayUseWindow(p *Publish) bool {
-	return q.adapts && p.Lane.isFirstTry() && !p.IsSilent && q.isWell()
+	return q.adapts && p.Lane.isFirstTry() && !p.IsSilent && q.gate.isWell()
 }
 
 // Narrow takes a slot from the window, because the Publisher runs out of room.
 func (q *Queue) Narrow() { q.window.narrow() }
-
-// isWell reports whether the service is neither broken nor recovering.
-func (q *Queue) isWell() bool { return !q.gate.Broken() && q.gate.Limit() == q.slots }
 
 // first returns the publish that gets the next slot of a place, or nil.
 func (q *Queue) first(at place) *Publish {
@@ -217,13 +231,13 @@ func (q *Queue) newest(lane Lane) *Publish {
 	return q.waiting.newest(lane)
 }
 
-// mayBegin reports whether MaxLent lets further publishes begin.
-func (q *Queue) mayBegin() bool { return q.lent-len(q.ready) <= q.MaxLent }
+// mayBegin reports whether maxLent lets further publishes begin.
+func (q *Queue) mayBegin() bool { return q.lent-len(q.ready) <= q.maxLent }
 
 // Lend frees the slot of a publish that is not ready to be sent. A publish
 // keeps its slot if it tests a broken service, or if takeExtra has returned it.
 func (q *Queue) Lend(p *Publish) {
-	if p.slot != noSlot && !q.gate.Broken() && !p.isExtra {
+	if p.slot != noSlot && !q.gate.isBroken() && !p.isExtra {
 		q.release(p)
 		p.lent = true
 		q.lent++
@@ -259,7 +273,7 @@ func (q *Queue) hasRoomForFurther() bool {
 // for a slot. The result is negative if the lane must leave slots free.
 func (q *Queue) uncounted(lane Lane) int {
 	switch {
-	case !q.isWell():
+	case !q.gate.isWell():
 		// There are few slots, so the publishes of one account count as one,
 		// and those of the lane Ignored count only for that lane.
 		accounts := make(map[string]bool)
@@ -300,7 +314,7 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	if newest == nil && q.answered {
 		newest = q.newest(New)
 	}
-	if newest == nil || q.gate.InFlight() >= q.slots+q.slots/2 {
+	if newest == nil || q.gate.inFlight >= q.slots+q.slots/2 {
 		return nil, time.Time{}
 	}
 	since := q.extraAt
@@ -314,7 +328,7 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	if now.Before(at) {
 		return nil, at
 	}
-	q.gate.AdmitCall() // there is room, as checked above
+	q.gate.admitCall() // there is room, as checked above
 	q.extraAt = now
 	newest.isExtra = true
 	return q.take(newest, gateSlot, now), time.Time{}
@@ -360,33 +374,12 @@ const (
 	Refused                  // the service has answered with an error that an overload can cause
 )
 
-// ResultOf returns the Result for an answer of the service. The arguments
-// describe its error (RFC 6120 §8.3), and are empty for a success.
-//
-// Each crowd has devices whose tokens are stale. The service p2 answers
-// recipient-unavailable for them, although that has the type wait.
-func ResultOf(errorType, condition string) Result {
-	switch condition {
-	case "":
-		if errorType == "" {
-			return Accepted
-		}
-	case "recipient-unavailable":
-		return Rejected
-	case "item-not-found", "gone", "forbidden", "policy-violation", "not-acceptable":
-		if errorType != "wait" {
-			return Rejected
-		}
-	}
-	return Refused
-}
-
 // WasSent reports whether the publish may have reached the service.
 func (r Result) WasSent() bool { return r != Unsent && r != Unsendable }
 
-// End records the end of a publish. If it returns true, the caller must pass
-// the reply to the Gate, which frees the slot.
-func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
+// End frees the slot of a publish, and passes its result to the gate and the
+// window. They do not learn the result of a publish that has lost its slot.
+func (q *Queue) End(p *Publish, r Result, now time.Time) {
 	if p.lent {
 		q.endLoan(p)
 	}
@@ -394,7 +387,7 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 		q.overloadEnd = now.Add(overloadPause)
 	}
 	if p.slot == noSlot {
-		return false
+		return
 	}
 	q.tellWindow(p, r, now)
 	took := now.Sub(p.began)
@@ -410,16 +403,21 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) bool {
 		q.passOver(&q.beyond, p.began.Add(-patience), now)
 	case Missing:
 		q.slowUntil = time.Time{}
-		if took < patience && q.gate.Broken() {
+		if took < patience && q.gate.isBroken() {
 			q.slowUntil = now.Add(time.Hour) // the tries between the pauses renew it
 		}
 	}
-	if p.slot == windowSlot || !r.WasSent() {
-		q.release(p)
-		return false
+	if p.slot == gateSlot {
+		q.gate.end(p.Account, r, now)
 	}
 	q.vacate(p)
-	return true
+}
+
+// Observe passes to the gate the result of a publish that was sent without the
+// Queue, such as one in a recording.
+func (q *Queue) Observe(account string, r Result, now time.Time) {
+	q.gate.inFlight++
+	q.gate.end(account, r, now)
 }
 
 // tellWindow passes the result of a publish to the window.
@@ -447,15 +445,15 @@ func (q *Queue) passOver(l *list, until, now time.Time) {
 	}
 }
 
-// release frees the slot of a publish without a result for the Gate.
+// release frees the slot of a publish without a result for the gate.
 func (q *Queue) release(p *Publish) {
 	if p.slot == gateSlot {
-		q.gate.Cancel()
+		q.gate.cancel()
 	}
 	q.vacate(p)
 }
 
-// vacate takes its slot from a publish. It does not tell the Gate.
+// vacate takes its slot from a publish. It does not tell the gate.
 func (q *Queue) vacate(p *Publish) {
 	if p.slot == windowSlot {
 		q.beyond.remove(p)

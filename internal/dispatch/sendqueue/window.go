@@ -4,7 +4,7 @@ import "time"
 
 // This file decides how many publishes a push service can take at a time.
 
-// A window counts the slots that a Queue has beyond those of its Gate. Each
+// A window counts the slots that a Queue has beyond those of its gate. Each
 // publish in flight can ring twice if its reply gets lost, and delays a call if
 // the service slows down. So the window is no wider than the crowd needs.
 //
@@ -20,7 +20,7 @@ import "time"
 // an overload, the slots shrink by a quarter, and grow only slowly for the rest
 // of the crowd.
 type window struct {
-	base  int // the slots of the Gate
+	base  int // the slots of the gate
 	extra int // the slots beyond them
 	round round
 	crowd crowd
@@ -135,7 +135,7 @@ func (c *crowd) neededSlots() int {
 	return min(forSize, int(c.trip/minSpacing), mostSlots)
 }
 
-// beginRound begins a round with the given slots, including those of the Gate.
+// beginRound begins a round with the given slots, including those of the gate.
 // If the crowd is over, it forgets what the service has shown, which may be
 // different next time.
 func (w *window) beginRound(slots int, now time.Time) {
