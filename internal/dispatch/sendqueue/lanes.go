@@ -157,7 +157,7 @@ func (l *lanes) has(lane Lane) bool {
 
 // add implements Queue.Add.
 func (l *lanes) add(d Device, t Ticket, hadTurn bool) {
-	inCrowd := t.Lane != Call && !hadTurn && l.counts[t.Senders] >= crowdSize
+	inCrowd := t.Lane != Call && l.counts[t.Senders] >= crowdSize
 	at := place{t.Lane, inCrowd}
 	if old := l.byDevice[d]; old != nil {
 		if !at.isBefore(old.place()) {

@@ -119,9 +119,9 @@ func NewQueue(l Limits) *Queue {
 	}
 }
 
-// Add adds the notification of a device at the end of a lane, or at its front
-// if it has already had its turn. If the device still waits, it can only move
-// to an earlier place.
+// Add adds the notification of a device at the end of its place, or at the
+// front if it has already had its turn. If the device still waits, it can only
+// move to an earlier place.
 func (q *Queue) Add(d Device, t Ticket, hadTurn bool) { q.waiting.add(d, t, hadTurn) }
 
 // Remove removes the notification of a device, if one waits.

@@ -246,3 +246,32 @@ func TestCrowdIsNotStarved(t *testing.T) {
 		}
 	})
 }
+
+// A database is a Store that is read again as often as that of package
+// sqlstore. Each read takes a millisecond.
+type database struct{ push.Store }
+
+func (database) RereadAfter() time.Duration { return 3 * time.Second }
+
+func (d database) List(ctx context.Context, account string) ([]push.Registration, error) {
+	time.Sleep(time.Millisecond)
+	return d.Store.List(ctx, account)
+}
+
+// TestLongCrowdStaysBehind checks that a private message still passes a crowd
+// that has waited so long that its registrations are read again.
+func TestLongCrowdStaysBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 600
+		w := new(world)
+		w.config.Store = database{push.NewMemoryStore()}
+		w.config.Policy.ServiceInFlight = 2 // ten publishes a second
+		w.start(t, n+probes)
+		began := w.Announce(n)
+		time.Sleep(30 * time.Second)
+		assert.Less(t, w.longestWait(n, hello), 2*time.Second)
+		got := w.Tally(n, began)
+		assert.Zero(t, got.Silent+got.Twice)
+		assert.Less(t, got.Last, 65*time.Second)
+	})
+}

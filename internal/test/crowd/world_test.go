@@ -91,7 +91,9 @@ func (w *world) setup(t *testing.T, p *Phones, trip time.Duration) *pushhost.Hos
 	w.router.Host = Domain
 	w.router.Send = w.send
 	w.config.Host = Domain
-	w.config.Store = push.NewMemoryStore()
+	if w.config.Store == nil {
+		w.config.Store = push.NewMemoryStore()
+	}
 	w.config.Publisher = &w.router
 	var err error
 	w.host, _, err = pushhost.New(w.config, push.New)
