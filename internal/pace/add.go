@@ -17,17 +17,17 @@ type Arrival struct {
 	Event uint64           // the number of its event
 
 	// The remaining fields are only for the kind Counted.
-	ID           uint64 // a hash without seen.SpareBits, or zero
+	ID           uint64 // a hash whose seen.SpareBits are zero, or zero for no ID
 	Class        Class
 	CallBegan    unixtime.Instant // for the class Urgent, which expires from then on
-	EndsCall     bool
-	IsUnread     bool // it counts as unread
-	IgnoresQuiet bool // the user is waiting for it, whatever she is doing
+	EndsCall     bool             // it stops a ringing device
+	IsUnread     bool             // it counts as unread
+	IgnoresQuiet bool             // the user is waiting for it, whatever she is doing
 	// Repeat is not zero if the device was notified of the stanza before. If
 	// that publish is in flight and fails, its copy is dropped for this reason,
 	// so that the retry does not include the stanza twice.
 	Repeat Reason
-	// Senders decide with which other notifications this one forms a crowd.
+	// Senders only affect the order of publishes; see Pacer.Ticket.
 	Senders sendqueue.Senders
 	// The notification shows From and Body as far as the Settings allow.
 	From, Body string
@@ -63,7 +63,7 @@ func (p *Pacer[S, C]) Add(session S, added *Arrival, content *C, cfg *Settings) 
 	}
 	b.setText(added, cfg)
 	if content != nil {
-		b.carry(carried[C]{content: *content, at: added.At, hash: added.ID})
+		b.carry(carried[C]{content: *content, at: added.At, id: added.ID})
 	}
 	if added.IsUnread {
 		p.hasBadge = true
@@ -77,7 +77,8 @@ func (p *Pacer[S, C]) Add(session S, added *Arrival, content *C, cfg *Settings) 
 }
 
 // addSenders records the senders of a stanza, before the stanza is added. A new
-// sender lets Poll return Queue again, so that the device can leave a crowd.
+// sender lets Poll return Queue again, because the new Ticket may have an
+// earlier turn: a private message need not wait behind all members of a room.
 func (p *Pacer[S, C]) addSenders(senders sendqueue.Senders) {
 	if !p.IsPending() {
 		p.senders = 0
@@ -90,8 +91,8 @@ func (p *Pacer[S, C]) addSenders(senders sendqueue.Senders) {
 
 // cancelRepeated cancels a stanza in flight that now waits a second time, so
 // that a retry does not include it twice.
-func (p *Pacer[S, C]) cancelRepeated(hash uint64, reason Reason) {
-	isRepeated := func(ps Stanza) bool { return ps.ID() == hash }
+func (p *Pacer[S, C]) cancelRepeated(id uint64, reason Reason) {
+	isRepeated := func(st Stanza) bool { return st.ID() == id }
 	for i := range p.flight {
 		p.flight[i].cancelMatching(isRepeated, reason)
 	}
@@ -103,8 +104,8 @@ type Timing struct {
 	Grace  time.Duration    // how long they wait after the user was active elsewhere
 	Class  Class            // their highest class
 	IsCall bool             // they include a call, or its end
-	// IsRationed is set for a silent wake-up that nobody has asked for. It
-	// keeps its distance from the last one.
+	// IsRationed is set for a silent wake-up that nobody has asked for. It is
+	// not sent within FpushInterval after the last silent one.
 	IsRationed bool
 }
 
@@ -150,7 +151,8 @@ func (p *Pacer[S, C]) schedule(t Timing) {
 	}
 }
 
-// ResetUnread lets no pending stanza count as unread any more.
+// ResetUnread records that the device shows no unread count, and that no pending
+// stanza is unread.
 func (p *Pacer[S, C]) ResetUnread() {
 	p.hasBadge = false
 	for b := range p.batches {

@@ -36,14 +36,14 @@ type batch[S comparable, C Content[C]] struct {
 	// Pacer.Schedule sets it.
 	since instant
 	// text is the text that the notification shows, or nil. It comes from the
-	// newest important stanza. If there is none, it comes from another stanza.
+	// newest alert or call. If there is none, it comes from a plain stanza.
 	text *text
-	// carried contains the stanzas whose content the notification includes in
-	// encrypted form or lists for the Publisher, oldest first.
+	// carried has the contents that were passed to Pacer.Add, oldest first.
+	// MaxContents limits its length.
 	carried []carried[C]
-	// stanzas identifies the stanzas, oldest first. Settings.MaxStanzas limits
-	// its length. Stanzas without an ID share an entry if they have the same
-	// class and belong to the same event.
+	// stanzas identifies the stanzas, oldest first. It has at most twice
+	// Settings.MaxStanzas entries. Stanzas without an ID share an entry if they
+	// have the same class and belong to the same event.
 	stanzas []Stanza
 	// noRetry is set if the batch is in flight and must not be sent again when
 	// the publish fails.
@@ -68,12 +68,12 @@ func (b *batch[S, C]) check() error {
 		return errors.New("empty batch")
 	}
 	var named [Urgent + 1]int32
-	for _, ps := range b.stanzas {
-		if ps.Class() > Urgent {
+	for _, st := range b.stanzas {
+		if st.Class() > Urgent {
 			return errors.New("stanza with an unknown class")
 		}
-		if ps.hasID() {
-			named[ps.Class()]++
+		if st.hasID() {
+			named[st.Class()]++
 		}
 	}
 	for c := range b.count {
@@ -91,10 +91,10 @@ func (b *batch[S, C]) check() error {
 
 // A Stanza identifies a stanza that is waiting or in flight.
 type Stanza struct {
-	// hash contains the hash of the stanza's ID, if there is one. The three
-	// lowest bits (seen.SpareBits) contain the stanza's class and noRetryFlag
-	// instead. Fields of their own would make each entry half as large again,
-	// and snapshots store the hash with these bits.
+	// hash contains the stanza's ID, if there is one. The three lowest bits
+	// (seen.SpareBits) are zero in an ID, and contain the stanza's class and
+	// noRetryFlag here. Fields of their own would make each entry half as large
+	// again, and snapshots store the hash with these bits.
 	hash uint64
 	// event is the number of the event that contained the stanza.
 	event uint64
@@ -110,29 +110,29 @@ const (
 )
 
 // Class returns the class of the stanza.
-func (ps Stanza) Class() Class { return Class(ps.hash & classBits) }
+func (st Stanza) Class() Class { return Class(st.hash & classBits) }
 
 // withClass returns the same stanza with another class.
-func (ps Stanza) withClass(c Class) Stanza {
-	return Stanza{ps.hash&^classBits | uint64(c), ps.event}
+func (st Stanza) withClass(c Class) Stanza {
+	return Stanza{st.hash&^classBits | uint64(c), st.event}
 }
 
 // hasID reports whether the stanza has an ID.
-func (ps Stanza) hasID() bool { return ps.hash > seen.SpareBits }
+func (st Stanza) hasID() bool { return st.hash > seen.SpareBits }
 
-// ID returns the hash of the stanza's ID, or zero if it has none.
-func (ps Stanza) ID() uint64 { return ps.hash &^ seen.SpareBits }
+// ID returns the stanza's ID, or zero if it has none.
+func (st Stanza) ID() uint64 { return st.hash &^ seen.SpareBits }
 
 // IsCall reports whether the stanza announces a call that can still ring.
-func (ps Stanza) IsCall() bool { return ps.Class() == Urgent }
+func (st Stanza) IsCall() bool { return st.Class() == Urgent }
 
 // isCancelled reports whether the stanza has noRetryFlag.
-func (ps Stanza) isCancelled() bool { return ps.hash&noRetryFlag != 0 }
+func (st Stanza) isCancelled() bool { return st.hash&noRetryFlag != 0 }
 
 // IsAmong reports whether the stanza has one of the IDs, which must be in
 // ascending order.
-func (ps Stanza) IsAmong(ids []uint64) bool {
-	_, found := slices.BinarySearch(ids, ps.ID())
+func (st Stanza) IsAmong(ids []uint64) bool {
+	_, found := slices.BinarySearch(ids, st.ID())
 	return found
 }
 
@@ -162,18 +162,17 @@ func (b *batch[S, C]) total() int {
 // old snapshots, a cancelled stanza can lack its ID.
 func (b *batch[S, C]) countWithoutID(c Class) int32 {
 	count := b.count[c]
-	for _, ps := range b.stanzas {
-		if ps.Class() == c && (ps.hasID() || ps.isCancelled()) {
+	for _, st := range b.stanzas {
+		if st.Class() == c && (st.hasID() || st.isCancelled()) {
 			count--
 		}
 	}
 	return max(count, 0)
 }
 
-// contains reports whether the batch has a stanza whose ID has this hash.
-func (b *batch[S, C]) contains(hash uint64) bool {
-	hasHash := func(ps Stanza) bool { return ps.ID() == hash }
-	return slices.ContainsFunc(b.stanzas, hasHash)
+// contains reports whether the batch has a stanza with the given ID.
+func (b *batch[S, C]) contains(id uint64) bool {
+	return slices.ContainsFunc(b.stanzas, func(st Stanza) bool { return st.ID() == id })
 }
 
 // hasExpired reports whether the batch has stanzas of class c that are too old
@@ -203,9 +202,9 @@ func (b *batch[S, C]) appendEvents(events []uint64) []uint64 {
 	if events == nil {
 		events = make([]uint64, 0, min(len(b.stanzas), 8))
 	}
-	for _, ps := range b.stanzas {
-		if len(events) == 0 || events[len(events)-1] != ps.event {
-			events = append(events, ps.event)
+	for _, st := range b.stanzas {
+		if len(events) == 0 || events[len(events)-1] != st.event {
+			events = append(events, st.event)
 		}
 	}
 	return events
@@ -213,7 +212,7 @@ func (b *batch[S, C]) appendEvents(events []uint64) []uint64 {
 
 // This part adds to a batch.
 
-// add adds a stanza or a wake-up.
+// add adds a stanza or a wake-up, without its text and content.
 func (b *batch[S, C]) add(added *Arrival, cfg *Settings) {
 	switch added.Kind {
 	case Counted:
@@ -250,14 +249,13 @@ func (b *batch[S, C]) addWakeUp(at instant) {
 	b.wakes = true
 }
 
-// appendEntry adds a stanza to b.stanzas. The argument hash is the hash of the
-// stanza's ID, or zero. The argument event is the number of the stanza's event.
-func (b *batch[S, C]) appendEntry(hash uint64, c Class, event uint64, cfg *Settings) {
-	ps := Stanza{hash | uint64(c), event}
-	if last := len(b.stanzas) - 1; hash == 0 && last >= 0 && b.stanzas[last] == ps {
+// appendEntry adds a stanza to b.stanzas. Its ID can be zero.
+func (b *batch[S, C]) appendEntry(id uint64, c Class, event uint64, cfg *Settings) {
+	st := Stanza{id | uint64(c), event}
+	if last := len(b.stanzas) - 1; id == 0 && last >= 0 && b.stanzas[last] == st {
 		return
 	}
-	b.stanzas = append(b.stanzas, ps)
+	b.stanzas = append(b.stanzas, st)
 	// Removing the oldest stanza at each call would move the whole list each
 	// time.
 	if limit := cfg.MaxStanzas; len(b.stanzas) > 2*limit {
@@ -303,8 +301,8 @@ func (b *batch[S, C]) undoCancel(reason Reason) {
 
 // cancelMatching is like cancel, for the stanzas that match.
 func (b *batch[S, C]) cancelMatching(match func(Stanza) bool, reason Reason) {
-	for i, ps := range b.stanzas {
-		if !match(ps) {
+	for i, st := range b.stanzas {
+		if !match(st) {
 			continue
 		}
 		b.stanzas[i].hash |= noRetryFlag
@@ -334,14 +332,14 @@ func (b *batch[S, C]) missAllCalls() bool {
 // markMissed changes the entries and the content of the calls that match. It
 // returns the number of these entries.
 func (b *batch[S, C]) markMissed(match func(Stanza) bool) (calls int32) {
-	for i, ps := range b.stanzas {
-		if !ps.IsCall() || !match(ps) {
+	for i, st := range b.stanzas {
+		if !st.IsCall() || !match(st) {
 			continue
 		}
-		b.stanzas[i] = ps.withClass(Important)
+		b.stanzas[i] = st.withClass(Important)
 		calls++
 		for j := range b.carried {
-			if c := &b.carried[j]; c.content.Class() == Urgent && c.hash == ps.ID() {
+			if c := &b.carried[j]; c.content.Class() == Urgent && c.id == st.ID() {
 				c.content = c.content.AsMissed()
 			}
 		}
@@ -409,26 +407,26 @@ func (b *batch[S, C]) takeCancelled() batch[S, C] {
 	return removed
 }
 
-// takeAlerts removes the important stanzas, which stay behind. It returns
-// them in a new batch, with their text and content.
+// takeAlerts removes the important stanzas, and returns them in a new batch.
+// Unlike take, it includes their text and content, because they are sent later.
 func (b *batch[S, C]) takeAlerts() batch[S, C] {
 	// The method take changes the texts and the list.
 	texts := slices.Collect(b.texts)
 	all := slices.Clone(b.carried)
-	kept := b.take(classSet{Important: true}, matchNone)
-	if i := slices.IndexFunc(texts, kept.hasStanzaOf); i >= 0 {
-		kept.text = texts[i]
-		kept.text.covered = nil
+	alerts := b.take(classSet{Important: true}, matchNone)
+	if i := slices.IndexFunc(texts, alerts.hasStanzaOf); i >= 0 {
+		alerts.text = texts[i]
+		alerts.text.covered = nil
 	}
-	if !kept.isEmpty() { // a call has not waited for as long as the alerts
+	if !alerts.isEmpty() { // a call has not waited for as long as the alerts
 		b.since = b.earliest()
 	}
 	for _, c := range all {
 		if c.content.Class() == Important {
-			kept.carried = append(kept.carried, c)
+			alerts.carried = append(alerts.carried, c)
 		}
 	}
-	return kept
+	return alerts
 }
 
 // classSet contains true for each class that belongs to the set.
@@ -437,17 +435,17 @@ type classSet [Urgent + 1]bool
 // matchNone selects no stanza.
 func matchNone(Stanza) bool { return false }
 
-// take removes stanzas and returns them in a new batch. It removes all
-// stanzas of the given classes, and the stanzas for which match returns true.
-// The function match must not select stanzas that came without an ID, because
-// several of them can share an entry.
+// take removes stanzas, and returns them in a new batch without their text and
+// content. It removes all stanzas of the given classes, and those for which
+// match returns true. The function match must not select stanzas that came
+// without an ID, because several of them can share an entry.
 func (b *batch[S, C]) take(classes classSet, match func(Stanza) bool) batch[S, C] {
 	removed := b.selectStanzas(classes, match)
 	if removed.isEmpty() {
 		return removed
 	}
-	b.stanzas = slices.DeleteFunc(b.stanzas, func(ps Stanza) bool {
-		return classes[ps.Class()] || match(ps)
+	b.stanzas = slices.DeleteFunc(b.stanzas, func(st Stanza) bool {
+		return classes[st.Class()] || match(st)
 	})
 	b.wakes = b.wakes && !removed.wakes
 	for c := range b.count {
@@ -470,12 +468,12 @@ func (b *batch[S, C]) take(classes classSet, match func(Stanza) bool) batch[S, C
 // changing b.
 func (b *batch[S, C]) selectStanzas(classes classSet, match func(Stanza) bool) batch[S, C] {
 	selected := batch[S, C]{session: b.session, since: b.since, wakes: b.wakes && classes[Plain]}
-	for _, ps := range b.stanzas {
-		c := ps.Class()
-		if !classes[c] && !match(ps) {
+	for _, st := range b.stanzas {
+		c := st.Class()
+		if !classes[c] && !match(st) {
 			continue
 		}
-		selected.stanzas = append(selected.stanzas, ps)
+		selected.stanzas = append(selected.stanzas, st)
 		selected.count[c]++
 		selected.latest[c] = b.latest[c]
 	}

@@ -33,9 +33,9 @@ func (l batchList[S, C]) countUpdate() *batch[S, C] {
 	return nil
 }
 
-// contains reports whether a batch has a stanza whose ID has this hash.
-func (l batchList[S, C]) contains(hash uint64) bool {
-	return slices.ContainsFunc(l, func(b batch[S, C]) bool { return b.contains(hash) })
+// contains reports whether a batch has a stanza with the given ID.
+func (l batchList[S, C]) contains(id uint64) bool {
+	return slices.ContainsFunc(l, func(b batch[S, C]) bool { return b.contains(id) })
 }
 
 // class returns the highest class of the stanzas, or Plain.
@@ -185,14 +185,14 @@ func (l batchList[S, C]) detach(s S, cfg *Settings) batchList[S, C] {
 	return l
 }
 
-// takeStanzas calls remove for each batch of a list, and returns the results
+// takeStanzas calls take for each batch of a list, and returns the results
 // that are not empty. Batches that have become empty leave the list.
 func (l *batchList[S, C]) takeStanzas(
-	remove func(*batch[S, C]) batch[S, C],
+	take func(*batch[S, C]) batch[S, C],
 ) (removed batchList[S, C]) {
 	for i := 0; i < len(*l); {
 		b := &(*l)[i]
-		if part := remove(b); !part.isEmpty() {
+		if part := take(b); !part.isEmpty() {
 			removed = append(removed, part)
 		}
 		if b.isEmpty() {

@@ -35,11 +35,11 @@ func (i item) addTo(b *testBatch, cfg *Settings) {
 		b.unreadWithoutID++
 	}
 	if i.text {
-		b.text = &text{at: i.at, hash: i.id}
+		b.text = &text{at: i.at, id: i.id}
 	}
 	if i.carried {
 		b.carried = append(b.carried,
-			carried[content]{content: content{class: i.class}, at: i.at, hash: i.id})
+			carried[content]{content: content{class: i.class}, at: i.at, id: i.id})
 	}
 }
 

@@ -44,8 +44,8 @@ func (b Bundle[S, C]) ContainsFrom(session S, id uint64) bool {
 type Counts struct {
 	All    int
 	Alerts int // the important and urgent ones
-	// UnreadWithoutID is the number of unread stanzas without an ID, which the
-	// owner cannot recognise among the others.
+	// UnreadWithoutID is the number of unread stanzas without an ID. The owner
+	// can count the other unread ones by their IDs.
 	UnreadWithoutID int64
 }
 
@@ -64,8 +64,8 @@ func (b Bundle[S, C]) Counts() (c Counts) {
 // Settings.MaxStanzas.
 func (b Bundle[S, C]) IDs(yield func(id uint64) bool) {
 	for i := range b.batches {
-		for _, ps := range b.batches[i].stanzas {
-			if ps.hasID() && !yield(ps.ID()) {
+		for _, st := range b.batches[i].stanzas {
+			if st.hasID() && !yield(st.ID()) {
 				return
 			}
 		}
@@ -94,15 +94,15 @@ func (b Bundle[S, C]) Events() (events []uint64) {
 func (b Bundle[S, C]) EndedEvents(p *Pacer[S, C]) []uint64 {
 	var events []uint64
 	for i := range b.batches {
-		for _, ps := range b.batches[i].stanzas {
-			events = append(events, ps.event)
+		for _, st := range b.batches[i].stanzas {
+			events = append(events, st.event)
 		}
 	}
 	slices.Sort(events)
 	events = slices.Compact(events)
 	for pending := range p.batches {
-		for _, ps := range pending.stanzas {
-			if i, found := slices.BinarySearch(events, ps.event); found {
+		for _, st := range pending.stanzas {
+			if i, found := slices.BinarySearch(events, st.event); found {
 				events = slices.Delete(events, i, i+1)
 			}
 		}
@@ -121,7 +121,7 @@ func (b Bundle[S, C]) Expiry(cfg *Settings) (first, last time.Time) {
 func (b Bundle[S, C]) Contents(yield func(id uint64, content *C) bool) {
 	for i := range b.batches {
 		for j := range b.batches[i].carried {
-			if c := &b.batches[i].carried[j]; !yield(c.hash, &c.content) {
+			if c := &b.batches[i].carried[j]; !yield(c.id, &c.content) {
 				return
 			}
 		}

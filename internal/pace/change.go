@@ -34,8 +34,8 @@ func (p *Pacer[S, C]) Restart(now time.Time, interval time.Duration) {
 	p.throttle.restart(now, interval)
 }
 
-// RecordRenewal records that the device has sent a new request, so that a
-// publish in flight may have an old secret or token.
+// RecordRenewal records that the device has enabled push again, so that a
+// publish in flight may have an old secret or token; see Publish.IsRenewed.
 func (p *Pacer[S, C]) RecordRenewal() {
 	p.renewed = len(p.flight) > 0
 	p.withoutText = false // the push service may have refused the token, and not the text
@@ -64,8 +64,8 @@ func (p *Pacer[S, C]) RecordEnable(e Enable) {
 // This part hands notifications over if a registration replaces another one.
 
 // Inherit takes the waiting notification from the Pacer that the same device
-// had before. Its stanzas keep their session only if that is bound, which can
-// be zero.
+// had before. The argument bound is the session that the device has now, or
+// zero. The stanzas of other sessions are kept as Detach does.
 func (p *Pacer[S, C]) Inherit(from *Pacer[S, C], bound S, cfg *Settings) {
 	if len(from.waiting) == 0 {
 		return
@@ -96,6 +96,9 @@ func (p *Pacer[S, C]) Inherit(from *Pacer[S, C], bound S, cfg *Settings) {
 // Orphan returns a Pacer that has only a copy of p's stanzas in flight, as
 // their first try. It awaits the reply for a registration that is removed. If
 // the stanzas are tried again, the successor inherits them.
+//
+// The copy shares memory with p, so p must only be emptied with WithdrawAll or
+// Clear afterwards.
 func (p *Pacer[S, C]) Orphan() Pacer[S, C] { return orphanOf(slices.Clone(p.flight)) }
 
 func orphanOf[S comparable, C Content[C]](flight batchList[S, C]) Pacer[S, C] {
@@ -105,8 +108,8 @@ func orphanOf[S comparable, C Content[C]](flight batchList[S, C]) Pacer[S, C] {
 	return p
 }
 
-// AwaitEarlierPublish lets a new registration wait for the publish of a removed
-// one with the same key. Only a call can overtake that publish.
+// AwaitEarlierPublish lets a new Pacer wait for a publish that a removed one has
+// sent to the same device. Only a call can overtake that publish.
 func (p *Pacer[S, C]) AwaitEarlierPublish() {
 	p.state = InFlight
 	p.throttle.assumeClass(Urgent)

@@ -14,8 +14,9 @@ import (
 //
 // The owner assigns the tags of the sections, and calls one method for each of
 // its devices in each. The argument index identifies the device in that
-// section. Three sections also contain values of the owner, so they have
-// methods of their own. The bytes of a section must never change.
+// section. A section that needs values of the owner has a method of its own.
+// To code a value means to write or to read it; see package snapshot. The bytes
+// of a section must never change.
 
 // A Codec writes or reads the state of Pacers.
 type Codec[S comparable, C Content[C]] struct {
@@ -87,8 +88,8 @@ func (c *Codec[S, C]) Badge(index int, p *Pacer[S, C], hasUnread bool) {
 func (c *Codec[S, C]) Delays(index int, p *Pacer[S, C], flag *bool, hasMore bool) bool {
 	waiting := p.waiting.hasCallEnd()
 	flight := p.flight.hasCallEnd()
-	canDelay := p.quiet.notBefore != 0 || p.quiet.grace != 0
-	if !c.Entry(index, canDelay || waiting || flight || *flag || hasMore) {
+	hasDelays := p.quiet.notBefore != 0 || p.quiet.grace != 0
+	if !c.Entry(index, hasDelays || waiting || flight || *flag || hasMore) {
 		return false
 	}
 	c.Instant(&p.quiet.notBefore)
@@ -169,14 +170,14 @@ func (c *Codec[S, C]) Section(s Section, index int, p *Pacer[S, C]) {
 
 func (c *Codec[S, C]) lastPublish(index int, p *Pacer[S, C]) {
 	t := &p.throttle
-	pressing := p.hasNewCall()
+	hasNewCall := p.hasNewCall()
 	pausesAfterAlert := t.pausedUntil != 0 && t.lastClass != Plain
-	if !c.Entry(index, p.inFlight() || t.failingSince != 0 || pressing || pausesAfterAlert) {
+	if !c.Entry(index, p.inFlight() || t.failingSince != 0 || hasNewCall || pausesAfterAlert) {
 		return
 	}
 	isOvertaken := p.state == overtaken
-	class := Class(c.Bits(byte(t.lastClass)<<2, &pressing, &isOvertaken) >> 2)
-	if c.Reading() && pressing {
+	class := Class(c.Bits(byte(t.lastClass)<<2, &hasNewCall, &isOvertaken) >> 2)
+	if c.Reading() && hasNewCall {
 		p.priority = priorityNewCall
 	}
 	// Earlier versions kept the flag after the end of the publish.
@@ -236,6 +237,7 @@ func (c *Codec[S, C]) parts(index int, p *Pacer[S, C]) {
 }
 
 // Contents codes the contents that match, and their parts if withPart is set.
+// With match, the owner can give each kind of content a section of its own.
 // The function code writes or reads one content. If it returns false for one
 // that it has read, that one is skipped.
 func (c *Codec[S, C]) Contents(
@@ -259,7 +261,7 @@ func (c *Codec[S, C]) Contents(
 // content codes one content, and returns the result of code.
 func (c *Codec[S, C]) content(s *carried[C], withPart bool, code func(*C) bool) bool {
 	c.Instant(&s.at)
-	c.Fixed(&s.hash)
+	c.Fixed(&s.id)
 	ok := code(&s.content)
 	if withPart {
 		snapshot.Number(c.Codec, &s.part, MaxContents)
@@ -292,8 +294,8 @@ func (c *Codec[S, C]) batches(list *batchList[S, C]) {
 }
 
 func (c *Codec[S, C]) batch(b *batch[S, C]) {
-	source := slices.Index(c.Sessions, b.session) + 1 // zero for no session
-	snapshot.Number(c.Codec, &source, len(c.Sessions))
+	session := slices.Index(c.Sessions, b.session) + 1 // zero for no session
+	snapshot.Number(c.Codec, &session, len(c.Sessions))
 	hasText := b.text != nil
 	c.Flags(&b.noRetry, &b.wakes, &hasText)
 	reason := ""
@@ -317,8 +319,8 @@ func (c *Codec[S, C]) batch(b *batch[S, C]) {
 		return
 	}
 	b.since = b.earliest()
-	if source > 0 {
-		b.session = c.Sessions[source-1]
+	if session > 0 {
+		b.session = c.Sessions[session-1]
 	}
 	if reason != "" { // an unknown reason becomes zero
 		b.noRetryReason = Reason(max(slices.Index(c.Reasons, reason), 0))
@@ -333,7 +335,7 @@ func (c *Codec[S, C]) batch(b *batch[S, C]) {
 // settings, so text drops the parts that these exclude.
 func (c *Codec[S, C]) text(t *text) {
 	c.Instant(&t.at)
-	c.Fixed(&t.hash)
+	c.Fixed(&t.id)
 	c.StringIf(c.Settings.ShowsSender, &t.sender)
 	c.StringIf(c.Settings.ShowsBody, &t.body)
 }
@@ -398,7 +400,7 @@ func (l batchList[S, C]) check() error {
 		// The session of a batch that is not retried may have been removed.
 		if !b.noRetry {
 			if sessions[b.session] {
-				return errors.New("two batches of one source")
+				return errors.New("two batches of one session")
 			}
 			sessions[b.session] = true
 		}

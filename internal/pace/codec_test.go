@@ -2,7 +2,9 @@ package pace
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -137,11 +139,79 @@ func TestCodecFields(t *testing.T) {
 	}
 }
 
+// TestCodecRoundTrip checks that a snapshot restores a Pacer in which each field
+// is set. It fails for a new field, until the Codec codes it or notStored lists
+// it.
+func TestCodecRoundTrip(t *testing.T) {
+	notStored := []string{
+		// These only explain or order a publish.
+		"Pacer.wantedUntil", "Pacer.senders", "quietTime.waited", "quietTime.restarted",
+		// These are about a call of the host, which ends with its process.
+		"Pacer.textCuts", "Pacer.delayEnded",
+	}
+	p := &testPacer{
+		waiting: testList{{
+			count: [3]int32{Plain: 1}, latest: [3]instant{Plain: 70}, since: 70,
+			stanzas: []Stanza{{hash: 24, event: 7}},
+			wakes:   true, updatesCount: true, callEnded: true,
+		}},
+		flight: testList{{
+			session: "s2", noRetry: true, noRetryReason: resumed,
+			count: [3]int32{0, 2, 1}, latest: [3]instant{0, 50, 60}, since: 40, unreadWithoutID: 1,
+			stanzas: []Stanza{{hash: 1, event: 3}, {hash: 8 | 1, event: 4}, {hash: 16 | 2, event: 5}},
+			text:    &text{at: 60, id: 16, sender: "a", covered: &text{at: 50, id: 8, body: "b"}},
+			carried: []carried[content]{{content{class: Important, body: "b"}, 50, 8, 1}},
+		}},
+		throttle: throttle{
+			pausedUntil: 80, retryAt: 90, lastPublish: 65, failingSince: 45, lastError: 2,
+			lastWake: 1, tries: 3, lastClass: Urgent, serviceBlocks: true,
+		},
+		quiet:  quietTime{notBefore: 85, grace: time.Minute, fetchUntil: 3, waived: true},
+		sendAt: 75, state: overtaken, ring: ringUnanswered,
+		hasBadge: true, withoutText: true, renewed: true,
+	}
+	for _, p.priority = range []priority{priorityNewCall, priorityDelayed} {
+		restored, err := restore(p, false)
+		require.NoError(t, err)
+		expect(t, "restored", restored, p)
+	}
+
+	isSet := make(map[string]bool)
+	findFields(isSet, reflect.ValueOf(p))
+	var unset []string
+	for name, ok := range isSet {
+		if !ok && !strings.HasPrefix(name, "content.") { // the owner codes a content
+			unset = append(unset, name)
+		}
+	}
+	assert.ElementsMatch(t, notStored, unset, "code a new field, and set it in this test")
+}
+
+// findFields records for each field of the structs in v whether one of them has
+// set it.
+func findFields(isSet map[string]bool, v reflect.Value) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		findFields(isSet, v.Elem())
+	case reflect.Slice:
+		for i := range v.Len() {
+			findFields(isSet, v.Index(i))
+		}
+	case reflect.Struct:
+		typ, _, _ := strings.Cut(v.Type().Name(), "[")
+		for i := range v.NumField() {
+			name := typ + "." + v.Type().Field(i).Name
+			isSet[name] = isSet[name] || !v.Field(i).IsZero()
+			findFields(isSet, v.Field(i))
+		}
+	}
+}
+
 // Earlier versions also stored the text of silent wake-ups.
 func TestCodecDropsTextOfWakeUp(t *testing.T) {
 	p := pendingPacer()
-	p.flight[0].text = &text{at: 50, hash: 16, sender: "romeo@example.net", body: "sealed"}
+	p.flight[0].text = &text{at: 50, id: 16, sender: "romeo@example.net", body: "sealed"}
 	restored, err := restore(p, true)
 	require.NoError(t, err)
-	expect(t, "text", restored.flight[0].text, &text{at: 50, hash: 16, sender: "romeo@example.net"})
+	expect(t, "text", restored.flight[0].text, &text{at: 50, id: 16, sender: "romeo@example.net"})
 }

@@ -10,7 +10,7 @@ import (
 
 // This file keeps what a notification includes of its stanzas. A push service
 // can accept each content separately, so they are numbered as the parts of the
-// notification.
+// notification. A batch is said to carry the contents.
 
 // Content is the constraint for C, the owner's description of a stanza.
 type Content[C any] interface {
@@ -34,14 +34,14 @@ const MaxContents = 8
 type carried[C any] struct {
 	content C
 	at      instant // when the stanza was added
-	hash    uint64  // hash of the stanza's ID, or zero
+	id      uint64  // of the stanza, or zero
 	part    uint8   // its position in the publish in flight, counted from 1, or zero
 }
 
-// carry adds c to b.carried. If that is full, one stanza leaves it.
+// carry adds c to b.carried. If that is full, one content leaves it.
 func (b *batch[S, C]) carry(c carried[C]) { b.carried = trimCarried(append(b.carried, c)) }
 
-// trimCarried removes stanzas from list, so that at most MaxContents are left.
+// trimCarried removes contents from list, so that at most MaxContents are left.
 func trimCarried[C Content[C]](list []carried[C]) []carried[C] {
 	for len(list) > MaxContents {
 		all := make([]*carried[C], 0, 2*MaxContents)
@@ -54,7 +54,7 @@ func trimCarried[C Content[C]](list []carried[C]) []carried[C] {
 	return list
 }
 
-// leastNeeded returns the index of the oldest stanza with the lowest rank.
+// leastNeeded returns the index of the oldest content with the lowest rank.
 func leastNeeded[C Content[C]](list []*carried[C]) (index int) {
 	contents := make([]*C, len(list))
 	for i, c := range list {
@@ -94,8 +94,8 @@ func (p *Pacer[S, C]) EditContents(edit func(*C, ContentInfo) (keep bool)) {
 func (b *batch[S, C]) editContents(edit func(*C, ContentInfo) bool, inFlight bool) {
 	for i := 0; i < len(b.carried); {
 		c := &b.carried[i]
-		info := ContentInfo{ID: c.hash, InFlight: inFlight}
-		info.IsForgotten = inFlight && c.hash != 0 && !b.contains(c.hash)
+		info := ContentInfo{ID: c.id, InFlight: inFlight}
+		info.IsForgotten = inFlight && c.id != 0 && !b.contains(c.id)
 		if edit(&c.content, info) {
 			i++
 		} else {
@@ -130,7 +130,7 @@ func (p *Pacer[S, C]) NumberParts(each func(part uint8, content *C)) {
 // zero if that stanza has no part or no ID.
 func (b *batch[S, C]) partOfText() uint8 {
 	for i := range b.carried {
-		if c := &b.carried[i]; c.hash != 0 && c.hash == b.text.hash {
+		if c := &b.carried[i]; c.id != 0 && c.id == b.text.id {
 			return c.part
 		}
 	}
@@ -138,7 +138,8 @@ func (b *batch[S, C]) partOfText() uint8 {
 }
 
 // AcceptParts removes the parts of the publish in flight that the push service
-// has accepted, so that a retry sends only the others. It is called before End.
+// has accepted, so that a retry sends only the others. The index of a part is
+// its number minus one. The owner calls AcceptParts before End.
 func (p *Pacer[S, C]) AcceptParts(accepted [MaxContents]bool) {
 	p.flight.takeStanzas(func(b *batch[S, C]) batch[S, C] { return b.takeAccepted(accepted) })
 	p.throttle.restartTries()
@@ -147,13 +148,13 @@ func (p *Pacer[S, C]) AcceptParts(accepted [MaxContents]bool) {
 // takeAccepted removes the stanzas whose parts the push service has accepted,
 // and returns them in a new batch.
 func (b *batch[S, C]) takeAccepted(accepted [MaxContents]bool) batch[S, C] {
-	var hashes []uint64
+	var ids []uint64
 	var classes classSet
 	b.deleteCarried(func(c carried[C]) bool {
 		if c.part == 0 || !accepted[c.part-1] {
 			return false
 		}
-		hashes = append(hashes, c.hash)
+		ids = append(ids, c.id)
 		classes[c.content.Class()] = true
 		return true
 	})
@@ -162,8 +163,8 @@ func (b *batch[S, C]) takeAccepted(accepted [MaxContents]bool) batch[S, C] {
 	for _, c := range b.carried {
 		classes[c.content.Class()] = false
 	}
-	return b.take(classes, func(ps Stanza) bool {
-		return ps.hasID() && slices.Contains(hashes, ps.ID())
+	return b.take(classes, func(st Stanza) bool {
+		return st.hasID() && slices.Contains(ids, st.ID())
 	})
 }
 
@@ -178,7 +179,7 @@ func (b *batch[S, C]) deleteCarried(match func(carried[C]) bool) {
 // are all stanzas of the given classes, and the stanzas in the batch removed.
 func (b *batch[S, C]) removeContent(classes classSet, removed *batch[S, C]) {
 	b.deleteCarried(func(c carried[C]) bool {
-		return classes[c.content.Class()] || c.hash != 0 && removed.contains(c.hash)
+		return classes[c.content.Class()] || c.id != 0 && removed.contains(c.id)
 	})
 }
 
@@ -245,7 +246,9 @@ func (b *batch[S, C]) cutTexts(cfg *Settings) (changed bool) {
 // whether the old settings would have sent one of them.
 func (l batchList[S, C]) cutTexts(old, cfg *Settings) (changed bool) {
 	for i := range l {
-		l[i].cutTexts(old) // a correction keeps its text under all settings
+		// EditContents can have added a body that the old settings left out
+		// too. Its removal is no change.
+		l[i].cutTexts(old)
 		if l[i].cutTexts(cfg) {
 			changed = true
 		}

@@ -10,12 +10,14 @@
 //
 //	sleep until p.Next()
 //	p.Expire()
-//	if p.Poll() == Queue {
+//	switch p.Poll() {
+//	case Queue:
 //		wait for a slot of the push service
 //		if p.LeaveQueue() && p.Begin() {
-//			reply := publish(p.Publish(), p.Flight())
-//			p.End(reply)
+//			send p.Flight(), and call p.End with the reply
 //		}
+//	case Overtake:
+//		call p.End without waiting for the reply
 //	}
 //
 // For example, Romeo writes three times, and the first publish fails:
@@ -57,6 +59,18 @@
 //	batch*.go    How are its stanzas stored and counted?
 //	codec.go     How are they written into a snapshot?
 //
-// "The host" is the server that sends the notifications. A comment that begins
-// with "Limit" names a case in which the result is known to be imperfect.
+// The comments use these words:
+//
+//	owner         the code that calls a Pacer
+//	host          the XMPP server; it can veto or delay a publish
+//	publish       one try to hand a notification to the device's push service
+//	registration  a device's request to be notified; each has a Pacer
+//	enable        the message in which a client makes or repeats that request
+//	session       a client's XMPP session, which outlasts its connection
+//	event         one report of the host, which can bring several stanzas
+//	ID            the hash by which the owner recognises a stanza
+//	snapshot      the bytes in which an account's state survives a restart
+//
+// A comment that begins with "Limit" names a case in which the result is known
+// to be imperfect.
 package pace

@@ -17,13 +17,14 @@ import (
 //	a pause after that publish   throttle         more urgent stanzas
 //	a user who wants no alert    quietTime        a call, or its end
 
-// A Turn says what the owner can send to the device now.
+// A Turn says what the owner can send to the device now. A push service has a
+// limited number of slots, and each publish in flight takes one.
 type Turn uint8
 
 // These are the turns. Each allows more than the one before.
 const (
 	Held     Turn = iota // nothing
-	NoSlot               // it can only stop waiting for the reply to a publish
+	NoSlot               // nothing, but it can follow the step Overtake
 	CallSlot             // a call, or its end
 	AnySlot              // any notification
 )

@@ -37,17 +37,20 @@ type Settings struct {
 	// These say whether a notification may show a sender, a body, and a fixed
 	// text in place of the body.
 	ShowsSender, ShowsBody, ShowsStandIn bool
-	// MaxStanzas is the number of one session's stanzas whose IDs are kept.
+	// MaxStanzas is the number of one session's newest stanzas whose IDs are
+	// sure to be kept. Older stanzas still count, but Withdraw may miss them.
 	MaxStanzas int
 }
 
 // A Device describes the receiver of a Pacer's publishes.
 type Device struct {
-	// These identify the device. Other devices retry at other times.
+	// These only seed the function jitter, so that devices which have failed
+	// together are not tried again together.
 	Account, Service, Node string
 	// Interval is the shortest time between two publishes.
 	Interval time.Duration
-	// UsesFpush is set if any error can make the push service block the device.
+	// UsesFpush is set if the push service is fpush, which can block the device
+	// after any error; see the outcome ServiceBlock.
 	UsesFpush bool
 	// IsNearlyDisabled is set if one more error could disable the device.
 	IsNearlyDisabled bool
@@ -70,7 +73,8 @@ type User struct {
 	// MaxGrace is the longest time for which that activity may hold an alert
 	// back, unless Push2 asks for more.
 	MaxGrace time.Duration
-	// Push2 has the grace periods that her client has chosen, or is nil.
+	// Push2 has the grace periods that her client has chosen with Push 2.0, or
+	// is nil.
 	Push2 *wishes.Push2
 }
 

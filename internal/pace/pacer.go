@@ -40,14 +40,14 @@ type Pacer[S comparable, C Content[C]] struct {
 	senders sendqueue.Senders
 
 	state    State
-	priority priority     // of the waiting call, if there is one
+	priority priority     // whether the waiting stanzas skip the waits
 	ring     ringEvidence // whether the pending call has rung already
 
 	// hasBadge is set if the device may show a number of unread messages.
 	// Notifications then include even a zero, which removes that badge.
 	hasBadge bool
 	// withoutText is set if the push service has refused the notification for
-	// its size or its text. The next tries omit sender, body and content.
+	// its size or its text. The next tries omit its texts.
 	withoutText bool
 	// textCuts counts the changes of the settings that have removed a sender or
 	// a text from the notification in flight. It is not in snapshots.
@@ -68,8 +68,8 @@ type State uint8
 const (
 	// Idle means that no publish has been requested.
 	Idle State = iota
-	// Queued means that Poll has returned Queue, and that the owner has not
-	// called LeaveQueue yet.
+	// Queued means that Poll has returned Queue. It lasts until LeaveQueue, or
+	// until new stanzas give the notification a better Ticket.
 	Queued
 	// InFlight means that a publish was sent and has no reply yet.
 	InFlight

@@ -26,7 +26,9 @@ func (p *Pacer[S, C]) LeaveQueue(now time.Time, u User) bool {
 // false if nothing can be sent after all.
 //
 // In a quiet time, a call or its end is sent without the alerts, which continue
-// to wait. So is the first try of an end if the device showsOne stanza only.
+// to wait. The argument showsOne says that the device sees only one stanza of
+// a notification. An alert could then hide the end of a call, so the first try
+// of that end is sent without the alerts too.
 func (p *Pacer[S, C]) Begin(
 	now time.Time, u User, interval time.Duration, showsOne bool,
 ) (waited waitfor.Cause, ok bool) {
@@ -58,15 +60,15 @@ type Publish struct {
 	Class Class
 	// Try counts the publishes of the pending notification, including one in
 	// flight.
-	Try int
-	// These are when the first stanza in flight arrived, when it should have
-	// left, and when it did.
-	Since, Due, Began time.Time
+	Try   int
+	Since time.Time // when the first stanza in flight arrived
+	Due   time.Time // when the last wanted delay ended, or else Since
+	Began time.Time // the time of Begin
 	// ShowsZero is set if it must include the unread count even if that is
 	// zero.
 	ShowsZero bool
-	// WithoutText is set if it must leave out sender, body and encrypted
-	// content, after the outcome TooBig.
+	// WithoutText is set if it must leave out its texts, including those in the
+	// contents. That follows the outcome TooBig.
 	WithoutText bool
 	// TextCuts counts the calls of ChangeSettings that have removed a sender or
 	// a text from it.
@@ -113,7 +115,7 @@ const (
 
 // After these outcomes, the stanzas are tried again.
 const (
-	Lost         Outcome = iota + Disabled + 1 // at once: the reply cannot arrive
+	Lost         Outcome = iota + Disabled + 1 // after the pause: the reply cannot arrive
 	TooBig                                     // at once, without their texts
 	Postponed                                  // at Reply.NotBefore: the host wants that
 	Transient                                  // after a wait that grows
@@ -133,9 +135,11 @@ type Reply struct {
 	NotBefore time.Time
 }
 
-// End ends the publish in flight. If its stanzas are tried again, End returns
-// the time of that try, or zero if none of them will be left by then. Stanzas
-// that were withdrawn in flight are not tried again, but passed to drop.
+// End ends the publish in flight. If the outcome lets its stanzas be tried
+// again, End returns the time of that try, or zero if no stanza will be left by
+// then. After Postponed, it returns the end of the delay, even if they expire
+// before it. Stanzas that were withdrawn in flight are not tried again, but
+// passed to drop.
 func (p *Pacer[S, C]) End(
 	now time.Time, r Reply, u User, d *Device, cfg *Settings, drop func(Bundle[S, C], Reason),
 ) (retryAt time.Time) {
@@ -253,7 +257,7 @@ func (p *Pacer[S, C]) postponePublish(now time.Time, until instant, cfg *Setting
 	p.resetUnused() // the user may have read the stanzas in the meantime
 }
 
-// omitText lets the next try leave out sender, body and encrypted content.
+// omitText lets the next try leave out its texts.
 func (p *Pacer[S, C]) omitText() {
 	p.throttle.endPause() // the device was not notified
 	p.withoutText = true

@@ -26,8 +26,9 @@ type quietTime struct {
 	restarted  bool          // a restart has caused notBefore; it is not in snapshots
 	waived     bool          // none of the reasons applies to this notification
 
-	// waited is the result of Begin. It is not in snapshots. As a field of
-	// the Pacer, it would make each registration larger.
+	// waited is what the notification has waited for; Begin returns it. It is
+	// not in snapshots. It fills the padding of this struct, whereas a field of
+	// its own would make each Pacer larger.
 	waited waitfor.Cause
 }
 
@@ -55,8 +56,8 @@ func (p *Pacer[S, C]) EndHostDelay() {
 }
 
 // BeginFetch lets a device that has connected in its quiet time fetch the
-// waiting stanzas. If it stays connected, Poll then drops them, so that they
-// never alert.
+// waiting stanzas. If it stays connected for fetchTime, Poll removes them, so
+// that they never alert.
 func (p *Pacer[S, C]) BeginFetch(now time.Time, u User) {
 	if len(p.waiting) > 0 && !p.skipsQuietTime() && !p.quiet.wait(u).isOver(now) {
 		p.quiet.beginFetch(now)
@@ -66,7 +67,7 @@ func (p *Pacer[S, C]) BeginFetch(now time.Time, u User) {
 // EndFetch takes BeginFetch back, because the device has lost its connection.
 func (p *Pacer[S, C]) EndFetch() { p.quiet.endFetch() }
 
-// takeFetched ends the time of BeginFetch. It removes and returns the waiting
+// takeFetched ends the wait of BeginFetch. It removes and returns the waiting
 // stanzas if the device has stayed connected.
 func (p *Pacer[S, C]) takeFetched(u User) Bundle[S, C] {
 	p.quiet.endFetch()

@@ -67,8 +67,8 @@ func (s *Settings) minRetryWait(failing time.Duration) time.Duration {
 // jitter returns a duration between 50 and 100 percent of delay. The percentage
 // differs between devices, so that devices that failed at the same time are not
 // all tried again at the same time. The argument n is the number of the try.
-// For the same arguments, the result is always the same, so that a replay has
-// the same results.
+// For the same arguments, the result is always the same, so that the replay of
+// a server's recorded events has the same results as the server.
 //
 // The duration is in whole milliseconds, like the times in recordings.
 // Otherwise a retry and a reply could change their order in a replay.
@@ -174,8 +174,8 @@ func (t *throttle) mayRetryEarly(d *Device) bool {
 	return true
 }
 
-// keptWait returns how much of the wait after a transient failure remains even
-// if the stanzas in flight are recent.
+// keptWait returns the part of the given wait that limitRetryWait must leave,
+// even if the stanzas in flight are recent.
 func (p *Pacer[S, C]) keptWait(r Reply, wait time.Duration) time.Duration {
 	switch {
 	case p.waiting.latestAlert() != 0: // that alert has not been tried yet

@@ -31,7 +31,7 @@ func (b Bundle[S, C]) Text(c Class) (t Text, ok bool) {
 func (p *Pacer[S, C]) CorrectText(id uint64, body string) {
 	for b := range p.batches {
 		for t := range b.texts {
-			if t.hash == id && t.body != "" {
+			if t.id == id && t.body != "" {
 				t.body = body
 			}
 		}
@@ -41,7 +41,7 @@ func (p *Pacer[S, C]) CorrectText(id uint64, body string) {
 // text is the text that a notification shows. It comes from one stanza.
 type text struct {
 	at           instant // when the stanza arrived
-	hash         uint64  // hash of the stanza's ID
+	id           uint64  // of the stanza, or zero
 	sender, body string
 	// covered is the text of an alert that a call has replaced, or nil. It is
 	// shown again if the call leaves the notification, or is sent alone.
@@ -81,7 +81,7 @@ func (b *batch[S, C]) texts(yield func(*text) bool) {
 }
 
 // hasStanzaOf reports whether b contains the stanza from which t comes.
-func (b *batch[S, C]) hasStanzaOf(t *text) bool { return b.contains(t.hash) }
+func (b *batch[S, C]) hasStanzaOf(t *text) bool { return b.contains(t.id) }
 
 // mergeText gives b the better one of its own text and that of o.
 func (b *batch[S, C]) mergeText(o *batch[S, C]) {
@@ -106,7 +106,7 @@ func (b *batch[S, C]) setText(added *Arrival, cfg *Settings) {
 		return
 	}
 	earlier := b.text
-	b.text = &text{at: added.At, hash: added.ID}
+	b.text = &text{at: added.At, id: added.ID}
 	if added.Class == Urgent {
 		b.coverText(earlier)
 	}
@@ -149,7 +149,7 @@ func (b *batch[S, C]) hasBetterText(o *batch[S, C]) bool {
 
 // hasPlainText reports whether b.text is known to come from a plain stanza.
 func (b *batch[S, C]) hasPlainText() bool {
-	return b.text != nil && slices.ContainsFunc(b.stanzas, func(ps Stanza) bool {
-		return ps.hasID() && ps.ID() == b.text.hash && ps.Class() == Plain
+	return b.text != nil && slices.ContainsFunc(b.stanzas, func(st Stanza) bool {
+		return st.hasID() && st.ID() == b.text.id && st.Class() == Plain
 	})
 }

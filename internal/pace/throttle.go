@@ -11,12 +11,12 @@ import (
 // A throttle spaces the publishes to one device. Each publish begins a pause,
 // and its failure begins one of four further waits:
 //
-//	wait     follows                               length
-//	pause    each publish                          Device.Interval
-//	retry    a failure, such as a timeout          Pacer.retryWait
-//	block    an error that blames the device       Pacer.retryWait
-//	hold     such an error that drops the alert    Pacer.retryWait
-//	service  policy-violation after another error  throttle.serviceBlock
+//	wait     follows                             Outcome       length
+//	pause    each publish                                      Device.Interval
+//	retry    a failure, such as a timeout        Transient     Pacer.retryWait
+//	block    an error that blames the device     Blamed        Pacer.retryWait
+//	hold     such an error that drops the alert  Rejected      Pacer.retryWait
+//	service  a refusal after another error       ServiceBlock  serviceBlock
 //
 // The last one outwaits a service block, during which the push service refuses
 // the device. The next publish begins when its waits are over. Nothing
@@ -236,9 +236,9 @@ func (t *throttle) recordSuccess() {
 }
 
 // recordFailure records an error reply, or a missing reply. A publish that was
-// cut short begins no series of failures.
-func (t *throttle) recordFailure(isAnswered, wasCutShort bool, now time.Time) {
-	if !wasCutShort {
+// overtaken begins no series of failures.
+func (t *throttle) recordFailure(isAnswered, wasOvertaken bool, now time.Time) {
+	if !wasOvertaken {
 		t.failingSince = t.seriesStart(now)
 	}
 	if isAnswered {

@@ -23,7 +23,7 @@ func (p *Pacer[S, C]) WithdrawFrom(s S, match func(Stanza) bool, reason Reason) 
 // withdraw is like Withdraw, for the batches that include selects.
 func (p *Pacer[S, C]) withdraw(include func(*batch[S, C]) bool, match func(Stanza) bool,
 	reason Reason) Bundle[S, C] {
-	matchWithID := func(ps Stanza) bool { return ps.hasID() && match(ps) }
+	matchWithID := func(st Stanza) bool { return st.hasID() && match(st) }
 	for i := range p.flight {
 		if b := &p.flight[i]; include(b) {
 			b.cancelMatching(matchWithID, reason)
@@ -50,8 +50,8 @@ func (p *Pacer[S, C]) WithdrawSession(s S, reason Reason) Bundle[S, C] {
 // UndoWithdrawal takes back a WithdrawSession with the given reason for the
 // stanzas in flight, because s has not delivered the one with the given ID.
 //
-// Limit: If a new session has replaced s, the events of s no longer concern the
-// device. The stanzas are then dropped if their publish fails.
+// Limit: If a new session has replaced s, the owner no longer reports what s has
+// not delivered. The stanzas are then dropped if their publish fails.
 func (p *Pacer[S, C]) UndoWithdrawal(s S, id uint64, reason Reason) {
 	for i := range p.flight {
 		if b := &p.flight[i]; b.session == s && b.contains(id) {
@@ -91,7 +91,8 @@ func (p *Pacer[S, C]) WithdrawAll(reason Reason) Bundle[S, C] {
 	return Bundle[S, C]{removed}
 }
 
-// Clear is like WithdrawAll, but forgets the stanzas in flight.
+// Clear is like WithdrawAll, but forgets the stanzas in flight. Their publish
+// still needs a call of End.
 func (p *Pacer[S, C]) Clear() Bundle[S, C] {
 	p.flight = nil
 	return p.WithdrawAll(0)
@@ -107,7 +108,7 @@ func (p *Pacer[S, C]) WithdrawExpiredCalls(
 		return Bundle[S, C]{}
 	}
 	hasExpired := func(b *batch[S, C]) bool { return b.hasExpired(Urgent, toInstant(now), cfg) }
-	isCall := func(ps Stanza) bool { return ps.IsCall() && match(ps.ID()) }
+	isCall := func(st Stanza) bool { return st.IsCall() && match(st.ID()) }
 	return p.withdraw(hasExpired, isCall, reason)
 }
 

@@ -1,0 +1,98 @@
+package pace
+
+import (
+	"testing"
+)
+
+// text returns the text of the publish in flight.
+func (o *owner) text() Text {
+	shown, _ := o.Flight().Text(o.Flight().Class())
+	return shown
+}
+
+func bodies(b Bundle[string, content]) (all []string) {
+	for _, c := range b.Contents {
+		all = append(all, c.body)
+	}
+	return all
+}
+
+func TestText(t *testing.T) {
+	first := Text{Sender: "sender 1", Body: "body 1"}
+	for name, c := range map[string]struct {
+		event func(*owner)
+		want  Text
+	}{
+		"newer message":  {func(o *owner) { o.message(2) }, Text{Sender: "sender 2", Body: "body 2"}},
+		"marker":         {func(o *owner) { o.marker(2) }, first},
+		"other session":  {func(o *owner) { o.session = "b"; o.marker(2) }, first},
+		"withdrawn call": {func(o *owner) { o.call(2); o.Withdraw(is(2), read) }, first},
+		"read":           {func(o *owner) { o.message(2); o.Withdraw(is(2), read) }, Text{}},
+		"correction": {
+			func(o *owner) { o.CorrectText(idOf(1), "new"); o.CorrectText(idOf(2), "other") },
+			Text{Sender: "sender 1", Body: "new"},
+		},
+		"no body":   {func(o *owner) { o.cfg.ShowsBody = false; o.message(2) }, Text{Sender: "sender 2"}},
+		"no sender": {func(o *owner) { o.cfg.ShowsSender = false; o.message(2) }, Text{Body: "body 2"}},
+	} {
+		o := newOwner(t)
+		o.message(1)
+		c.event(o)
+		o.sendsAfter(0)
+		expect(t, name, o.text(), c.want)
+	}
+}
+
+func TestParts(t *testing.T) {
+	o := newOwner(t)
+	for n := 1; n <= MaxContents+2; n++ {
+		o.sleep(1)
+		o.session = []string{"a", "b"}[n%2]
+		if n == 3 {
+			o.marker(n) // it has the lowest rank
+		} else {
+			o.message(n)
+		}
+	}
+	o.sendsAfter(0)
+	var parts []string
+	o.NumberParts(func(_ uint8, c *content) { parts = append(parts, c.body[len("body "):]) })
+	expect(t, "parts", parts, []string{"2", "4", "5", "6", "7", "8", "9", "10"})
+	expect(t, "part of the text", o.text().Part, MaxContents)
+
+	o.AcceptParts([MaxContents]bool{0: true, 2: true})
+	o.end(Transient)
+	o.holds("[1 3 4 6 7 8 9 10]", "[]")
+}
+
+func TestEditContents(t *testing.T) {
+	o := newOwner(t)
+	o.failFor(0)
+	o.message(2)
+	o.message(3)
+	o.EditContents(func(c *content, info ContentInfo) bool {
+		if info.InFlight {
+			c.body = "edited"
+		}
+		return info.ID != idOf(2)
+	})
+	o.end(Transient)
+	o.holds("[1 2 3]", "[]")
+	expect(t, "contents", bodies(o.Waiting()), []string{"edited", "body 3"})
+}
+
+func TestChangeSettingsCutsTexts(t *testing.T) {
+	o := newOwner(t)
+	o.failFor(0)
+	o.message(2)
+	private := *o.cfg
+	private.ShowsBody = false
+	o.ChangeSettings(o.cfg, &private, interval, interval)
+	o.ChangeSettings(&private, o.cfg, interval, interval) // this brings no text back
+	expect(t, "TextCuts", o.Publish(o.now).TextCuts, 1)
+	expect(t, "text in flight", o.text(), Text{Sender: "sender 1"})
+	o.end(Lost)
+	o.sendsAfter(interval)
+	expect(t, "text of the retry", o.text(), Text{Sender: "sender 2"})
+	expect(t, "contents", bodies(o.Flight()), []string{"", ""})
+}

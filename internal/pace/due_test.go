@@ -1,0 +1,111 @@
+package pace
+
+import (
+	"testing"
+	"time"
+
+	"github.com/xmpp-push/push/internal/waitfor"
+)
+
+// TestWorkedExample follows the example in the package's comment.
+func TestWorkedExample(t *testing.T) {
+	o := newOwner(t)
+	o.device.Interval = 0
+	o.message(1)
+	o.holds("[1]", "[]")
+	o.sendsAfter(0)
+	o.message(2)
+	o.message(3)
+	o.Withdraw(is(1), read)
+	o.holds("[2 3]", "[1]")
+	o.end(Transient)
+	o.holds("[2 3]", "[]")
+	expect(t, "log", o.log, []string{"read [1]"})
+	o.sendsWithin(o.cfg.RetryMin)
+	o.holds("[]", "[2 3]")
+	o.end(Accepted)
+	expect(t, "IsPending", o.IsPending(), false)
+}
+
+func TestShortestDelayWins(t *testing.T) {
+	o := newOwner(t)
+	for n, seconds := range []time.Duration{5, 2, 9} {
+		o.delay = seconds * time.Second
+		o.message(n + 1)
+	}
+	o.sendsAfter(2 * time.Second)
+	o.holds("[]", "[1 2 3]")
+	o.end(Accepted)
+	o.sleep(time.Hour)
+	o.message(4)
+	o.sendsAfter(9 * time.Second)
+}
+
+func TestWakeUpsAreRationed(t *testing.T) {
+	o := newOwner(t)
+	o.device.Interval = 0
+	for _, wait := range []time.Duration{0, FpushInterval} {
+		o.add(0, Arrival{Kind: CountUpdate})
+		o.sendsAfter(wait)
+		expect(t, "ShowsZero", o.Publish(o.now).ShowsZero, true)
+		o.end(Accepted)
+	}
+	o.add(0, Arrival{Kind: Ping})
+	o.sendsAfter(0)
+}
+
+func TestTurns(t *testing.T) {
+	for turn, want := range map[Turn][2]Step{
+		Held: {Wait, Wait}, NoSlot: {Wait, Wait}, CallSlot: {Wait, Queue}, AnySlot: {Queue, Queue},
+	} {
+		o := newOwner(t)
+		var got [2]Step
+		o.message(1)
+		got[0], _ = o.Poll(o.now, o.user, turn)
+		o.call(2)
+		got[1], _ = o.Poll(o.now, o.user, turn)
+		expect(t, "the steps for a message and a call", got, want)
+		again, _ := o.Poll(o.now, o.user, turn)
+		expect(t, "the step of a further Poll", again, Wait)
+	}
+}
+
+func TestOvertake(t *testing.T) {
+	for name, c := range map[string]struct {
+		first, second func(*owner, int)
+		overtakes     bool
+	}{
+		"message after marker":  {(*owner).marker, (*owner).message, true},
+		"call after message":    {(*owner).message, (*owner).call, true},
+		"end after call":        {(*owner).call, (*owner).hangUp, true},
+		"message after message": {(*owner).message, (*owner).message, false},
+		"marker after marker":   {(*owner).marker, (*owner).marker, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := newOwner(t)
+			c.first(o, 1)
+			o.sendsAfter(0)
+			c.second(o, 2)
+			expect(t, "overtakes", o.await() == Overtake, c.overtakes)
+			if c.overtakes {
+				expect(t, "the wait for a reply", o.now.Sub(o.Publish(o.now).Began), time.Second)
+				o.reply(Reply{Outcome: Transient})
+				o.sendsAfter(0)
+				o.holds("[]", "[1 2]")
+			}
+		})
+	}
+}
+
+func TestStatus(t *testing.T) {
+	o := newOwner(t)
+	start := o.now
+	o.delay = time.Second
+	o.message(1)
+	o.sendsAfter(time.Second)
+	expect(t, "waited", o.waited, 0)
+	retryAt := o.end(Transient)
+	expect(t, "HeldBack", o.HeldBack(o.now, o.user), waitfor.Retry)
+	want := Status{Since: start, Due: start, NextTry: retryAt, Failures: 1, Batches: 1}
+	expect(t, "Status", o.Status(o.user, o.cfg), want)
+}

@@ -1,0 +1,102 @@
+package pace
+
+import (
+	"testing"
+	"time"
+
+	"github.com/xmpp-push/push/internal/waitfor"
+	"github.com/xmpp-push/push/wishes"
+)
+
+const grace = 10 * time.Minute
+
+// newQuietOwner returns an owner whose user is active on another device, so that
+// message 1 waits.
+func newQuietOwner(t *testing.T) *owner {
+	o := newOwner(t)
+	o.grace = grace
+	o.user.LastActive = toSeconds(o.now)
+	expect(t, "Schedule", o.add(1, Arrival{Class: Important}), waitfor.Grace)
+	return o
+}
+
+func TestQuietTime(t *testing.T) {
+	push2 := &wishes.Push2{Matches: []wishes.Match{{Grace: 3 * time.Minute}, {Grace: time.Hour}}}
+	for name, c := range map[string]struct {
+		event func(*owner)
+		want  time.Duration
+	}{
+		"nothing":          {func(*owner) {}, grace},
+		"active again":     {func(o *owner) { o.user.LastActive += 60 }, grace + time.Minute},
+		"do not disturb":   {func(o *owner) { o.user.DoNotDisturb = true }, forever},
+		"shorter grace":    {func(o *owner) { o.grace = time.Minute; o.message(2) }, time.Minute},
+		"longer grace":     {func(o *owner) { o.grace = time.Hour; o.message(2) }, grace},
+		"shorter MaxGrace": {func(o *owner) { o.user.MaxGrace = time.Minute }, time.Minute},
+		"client's grace":   {func(o *owner) { o.user.MaxGrace = 0; o.user.Push2 = push2 }, 3 * time.Minute},
+		"restart":          {func(o *owner) { o.AwaitReconnect(o.now.Add(time.Hour)) }, time.Hour},
+		"flush":            {func(o *owner) { o.Flush(o.now, FlushOptions{}) }, grace},
+		"flush with Quiet": {func(o *owner) { o.Flush(o.now, FlushOptions{Quiet: true}) }, 0},
+		"awaited stanza":   {func(o *owner) { o.add(2, Arrival{IgnoresQuiet: true}) }, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := newQuietOwner(t)
+			c.event(o)
+			o.sendsAfter(c.want)
+		})
+	}
+}
+
+func TestWaiverIsForOneNotification(t *testing.T) {
+	o := newQuietOwner(t)
+	o.Flush(o.now, FlushOptions{Quiet: true})
+	o.sendsAfter(0)
+	o.message(2)
+	o.end(Accepted)
+	o.sendsAfter(grace)
+}
+
+func TestQuietTimeBeginsInQueue(t *testing.T) {
+	o := newOwner(t)
+	o.message(1)
+	expect(t, "step", o.await(), Queue)
+	expect(t, "LeaveQueue", o.LeaveQueue(o.now, User{DoNotDisturb: true}), false)
+	o.sendsAfter(0) // she may be disturbed again
+}
+
+func TestFetch(t *testing.T) {
+	for name, c := range map[string]struct {
+		event func(*owner)
+		want  time.Duration
+		log   []string
+	}{
+		"stays connected": {func(*owner) {}, forever, []string{"fetched [1]"}},
+		"is gone":         {func(o *owner) { o.user.IsConnected = false }, grace, nil},
+		"was gone":        {(*owner).EndFetch, grace, nil},
+		"new message":     {func(o *owner) { o.message(2) }, grace, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			o := newQuietOwner(t)
+			o.user.IsConnected = true
+			o.BeginFetch(o.now, o.user)
+			c.event(o)
+			o.sendsAfter(c.want)
+			expect(t, "log", o.log, c.log)
+		})
+	}
+}
+
+// A call and its end leave the alerts behind, also if they are tried again.
+func TestCallSkipsQuietTime(t *testing.T) {
+	for _, add := range []func(*owner, int){(*owner).call, (*owner).hangUp} {
+		o := newQuietOwner(t)
+		start := o.now
+		add(o, 2)
+		o.sendsAfter(0)
+		o.end(Transient)
+		o.sendsWithin(o.cfg.RetryMin)
+		o.holds("[1]", "[2]")
+		o.end(Accepted)
+		o.sendsAfter(grace - o.now.Sub(start))
+		expect(t, "text", o.text(), Text{Sender: "sender 1", Body: "body 1"})
+	}
+}

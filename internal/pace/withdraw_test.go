@@ -1,0 +1,99 @@
+package pace
+
+import (
+	"testing"
+	"time"
+)
+
+// TestWithdraw withdraws stanzas that wait, and stanzas whose publish then fails.
+func TestWithdraw(t *testing.T) {
+	type bundle = Bundle[string, content]
+	all := func(Stanza) bool { return true }
+	for name, c := range map[string]struct {
+		withdraw      func(*owner) bundle
+		removed, left string
+	}{
+		"one":     {func(o *owner) bundle { return o.Withdraw(is(2), read) }, "[2]", "[1 3]"},
+		"from":    {func(o *owner) bundle { return o.WithdrawFrom("a", all, read) }, "[1 2]", "[3]"},
+		"session": {func(o *owner) bundle { return o.WithdrawSession("a", read) }, "[1 2]", "[3]"},
+		"replace alerts": {
+			func(o *owner) bundle { return o.ReplaceSession("a", read, o.cfg) }, "[]", "[1 2 3]",
+		},
+		"replace marker": {
+			func(o *owner) bundle { return o.ReplaceSession("b", read, o.cfg) }, "[3]", "[1 2]",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fill := func() *owner {
+				o := newOwner(t)
+				o.session = "a"
+				o.message(1)
+				o.message(2)
+				o.session = "b"
+				o.marker(3)
+				return o
+			}
+			o := fill()
+			expect(t, "removed", numbers(c.withdraw(o)), c.removed)
+			o.holds(c.left, "[]")
+
+			o = fill()
+			o.sendsAfter(0)
+			expect(t, "removed in flight", numbers(c.withdraw(o)), "[]")
+			o.end(Transient)
+			o.holds(c.left, "[]")
+			if c.removed != "[]" {
+				expect(t, "log", o.log, []string{"read " + c.removed})
+			}
+		})
+	}
+}
+
+func TestWithdrawSparesStanzaWithoutID(t *testing.T) {
+	o := newOwner(t)
+	o.add(0, Arrival{Class: Important, IsUnread: true})
+	o.message(1)
+	o.Withdraw(func(Stanza) bool { return true }, read)
+	expect(t, "Counts", o.Waiting().Counts(), Counts{All: 1, Alerts: 1, UnreadWithoutID: 1})
+}
+
+func TestUndoWithdrawal(t *testing.T) {
+	for reason, want := range map[Reason]string{resumed: "[1]", disabled: "[]"} {
+		o := newOwner(t)
+		o.session = "a"
+		o.failFor(0)
+		o.WithdrawSession("a", reason)
+		o.UndoWithdrawal("a", idOf(1), resumed)
+		o.end(Transient)
+		o.holds(want, "[]")
+	}
+}
+
+func TestRepeatedStanzaIsRetriedOnce(t *testing.T) {
+	o := newOwner(t)
+	o.failFor(0)
+	o.add(1, Arrival{Class: Important, Repeat: resumed})
+	o.end(Transient)
+	o.holds("[1]", "[]")
+}
+
+// The stanzas of a class expire with the newest one. An older one loses its
+// content when it would have expired alone.
+func TestExpire(t *testing.T) {
+	o := newOwner(t)
+	o.marker(1)
+	o.message(2)
+	o.sleep(time.Hour)
+	o.message(3)
+	expire := func(after time.Duration, want string) {
+		t.Helper()
+		o.sleep(after)
+		expect(t, "Next", o.Next(o.user, Held, o.cfg), o.now)
+		expect(t, "expired", numbers(o.Expire(o.now, nil, o.cfg)), want)
+	}
+	expire(time.Hour, "[1]")
+	expire(46*time.Hour, "[]")
+	expect(t, "contents", bodies(o.Waiting()), []string{"body 3"})
+	expire(time.Hour, "[2 3]")
+	o.sendsAfter(forever)
+}
