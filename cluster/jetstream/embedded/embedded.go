@@ -66,9 +66,10 @@ type Config struct {
 	Sync bool
 	// SyncEvery is the pause between two writes of acknowledged data to disk if
 	// Sync is not set. A power failure of all servers can lose the data of that
-	// time and of the writes around it. In a cluster, the default is 1 second.
-	// A pause of less than 100 milliseconds counts as Sync, and a negative one
-	// is an error. The end of the process never loses data.
+	// time and of the writes around it. A cluster can lose as much again just
+	// after its restart. In a cluster, the default is 1 second. A pause of less
+	// than 100 milliseconds counts as Sync, and a negative one is an error. The
+	// end of the process never loses data.
 	SyncEvery time.Duration
 	// MaxBytes limits the size of the data. If zero, the limit depends on the
 	// free space on the disk.
