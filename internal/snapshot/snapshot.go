@@ -22,6 +22,7 @@ package snapshot
 
 import (
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"math"
 	"slices"
@@ -36,6 +37,10 @@ const (
 	// hostTag is the tag of the section that AppendHost adds.
 	hostTag = 127
 )
+
+// ErrUnusable is wrapped by the errors about an account's snapshot that cannot
+// be read completely.
+var ErrUnusable = errors.New("push: unusable snapshot")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 

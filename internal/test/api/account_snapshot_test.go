@@ -18,6 +18,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/internal/snapshot"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/regtest"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -345,7 +346,7 @@ func TestRestoreAccountErrors(t *testing.T) {
 	refused := func(data []byte, name string) {
 		t.Helper()
 		b, err := inside.RestoreAccount(name, p, data)
-		require.ErrorIs(t, err, ErrSnapshot)
+		require.ErrorIs(t, err, snapshot.ErrUnusable)
 		assert.Nil(t, b)
 	}
 	for i := 5; i < len(data); i++ {
@@ -356,7 +357,7 @@ func TestRestoreAccountErrors(t *testing.T) {
 			_, err := b.MarshalBinary()
 			require.NoError(t, err)
 		} else {
-			require.ErrorIs(t, err, ErrSnapshot)
+			require.ErrorIs(t, err, snapshot.ErrUnusable)
 		}
 	}
 	refused(nil, juliet)
@@ -478,7 +479,7 @@ func FuzzSnapshot(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		b, err := inside.RestoreAccount(juliet, p, summed(data))
 		if err != nil {
-			require.ErrorIs(t, err, ErrSnapshot)
+			require.ErrorIs(t, err, snapshot.ErrUnusable)
 			return
 		}
 		once, err := b.MarshalBinary()
@@ -906,10 +907,10 @@ func TestSnapshotDamagedHead(t *testing.T) {
 	newer := bytes.Clone(data)
 	newer[0]++
 	_, err = inside.RestoreAccount(juliet, nil, newer)
-	assert.ErrorIs(t, err, ErrSnapshot, "a newer version")
+	assert.ErrorIs(t, err, snapshot.ErrUnusable, "a newer version")
 
 	_, err = inside.RestoreAccount(juliet, nil, bytes.Replace(data, []byte("n1"), []byte("n2"), 1))
-	assert.ErrorIs(t, err, ErrSnapshot, "a changed byte")
+	assert.ErrorIs(t, err, snapshot.ErrUnusable, "a changed byte")
 }
 
 // TestSnapshotDamagedSections restores pairs of snapshots with valid checksums.
@@ -961,7 +962,7 @@ func TestSnapshotDamagedSections(t *testing.T) {
 		_, err := inside.RestoreAccount(juliet, nil, c.good)
 		assert.NoError(t, err, c.name)
 		_, err = inside.RestoreAccount(juliet, nil, c.bad)
-		assert.ErrorIs(t, err, ErrSnapshot, c.name)
+		assert.ErrorIs(t, err, snapshot.ErrUnusable, c.name)
 	}
 }
 
