@@ -84,7 +84,7 @@ func TestNotBeforeWithSkew(t *testing.T) {
 	}
 }
 
-// The accounts of a cluster do not use the clock of its Dispatcher.
+// The accounts of a cluster do not use the clock of its dispatcher.
 func TestNotBeforeWithSkewInCluster(t *testing.T) {
 	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
 		want := time.Now().Add(30 * time.Minute)
