@@ -14,9 +14,11 @@ import (
 // This file tests that each part of an account's state is changed in one place.
 
 // ownedField matches the fields that only the methods of their type may change.
-// A star stands for an assignment to the whole struct.
+// A star stands for an assignment to the whole struct. The compiler guards the
+// fields of other packages' types, but allows such an assignment.
 var ownedField = regexp.MustCompile(
-	`^session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim)$`)
+	`^session\.(\*|state|wakeAt|resumableUntil|normalTimeout|bound|claim)$|` +
+		`^(pace\.Pacer|chats\.Memory)\.\*$`)
 
 // TestStateHasOneOwner checks that only their own methods and the snapshot's
 // codec change the owned fields, and that the shell changes no field of an
@@ -135,6 +137,19 @@ func (p *checkedPackage) nameOf(t types.Type) string {
 	return ""
 }
 
+// qualifiedName returns the name of t as the source of p writes it, without type
+// arguments. It returns "" if t has no name.
+func (p *checkedPackage) qualifiedName(t types.Type) string {
+	named, ok := types.Unalias(t).(*types.Named)
+	if !ok {
+		return ""
+	}
+	if pkg := named.Obj().Pkg(); pkg != nil && pkg != p.pkg {
+		return pkg.Name() + "." + named.Obj().Name()
+	}
+	return named.Obj().Name()
+}
+
 // targets returns the expressions that n assigns to. Taking an address counts
 // too, unless it is that of a struct, whose fields are checked by themselves.
 func (p *checkedPackage) targets(n ast.Node) []ast.Expr {
@@ -166,8 +181,8 @@ func (p *checkedPackage) changedFields(fields map[types.Object]string, e ast.Exp
 		}
 		return nil
 	}
-	whole := p.nameOf(p.info.TypeOf(e)) + ".*"
-	if p.isStruct(e) && (ownedField.MatchString(whole) || whole == "accountState.*") {
+	whole := p.qualifiedName(p.info.TypeOf(e)) + ".*"
+	if ownedField.MatchString(whole) || whole == "accountState.*" || whole == "registration.*" {
 		return []string{whole}
 	}
 	for {

@@ -9,8 +9,10 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -25,14 +27,14 @@ var shellFile = regexp.MustCompile(`^(engine.*|push.*|request|router.*|store.*)\
 
 // impureName matches the names of other packages that the core must not use.
 var impureName = regexp.MustCompile(
-	`^(context|log|log/slog|os|net|runtime|sync|sync/atomic|.*/internal/hostcall)\.|` +
+	`^(context|log|log/slog|os|net|runtime|sync|sync/atomic)\.|` +
 		`/deadline\.(Set|Stop)Timer$|` +
 		`^time\.(Now|Since|Until|Sleep|After|AfterFunc|NewTimer|NewTicker|Tick)$`)
 
 // TestCoreIsPure checks that the core has no clock, lock, goroutine or I/O, and
 // uses nothing but constants from the other files of its package. The core may
-// use random numbers, for hashes and for encryption. The packages that hold an
-// account's state belong to the core.
+// use random numbers, for hashes and for encryption. The core includes each
+// package of this module that it imports, directly or not.
 func TestCoreIsPure(t *testing.T) {
 	// Each exception excuses a single use.
 	exceptions := []string{
@@ -41,34 +43,82 @@ func TestCoreIsPure(t *testing.T) {
 		"notification_push2.go uses time.Now",
 		// The pool saves an allocation for each message, and changes no result.
 		"account_overdue.go uses sync.Pool",
+		// This is SetTimer, which impureName forbids to the core.
+		"internal/deadline/deadline.go uses time.AfterFunc",
+		// The method LogValue hides a secret from the shell's log.
+		"wishes/secret.go uses log/slog.Value",
+		"wishes/secret.go uses log/slog.StringValue",
 	}
-	found := checkRoot(t).impurities()
-	for _, name := range []string{
-		"chats", "dispatch/sendqueue", "pace", "recent", "seen", "snapshot", "unixtime",
-	} {
-		found = append(found, checkPackage(t, "../../"+name).impurities()...)
+	root := checkRoot(t)
+	found := root.impurities()
+	for _, importPath := range root.corePackages(t) {
+		p := checkPackage(t, importPath, root.set, root.imports)
+		found = append(found, p.impurities()...)
 	}
 	assert.ElementsMatch(t, exceptions, found)
 }
 
+// TestImportsOfRooms checks what the packages that hold the root's machinery
+// must not import, not even through another package.
+func TestImportsOfRooms(t *testing.T) {
+	const (
+		chats    = rootPath + "/internal/chats"
+		dispatch = rootPath + "/internal/dispatch"
+		pace     = rootPath + "/internal/pace"
+	)
+	for room, forbidden := range map[string][]string{
+		chats:    {rootPath, pace, dispatch, dispatch + "/feedback"},
+		pace:     {rootPath, chats, dispatch, dispatch + "/feedback"},
+		dispatch: {rootPath},
+	} {
+		for _, name := range goList(t, "-deps", room+"/...") {
+			assert.False(t, slices.Contains(forbidden, name), "%s imports %s", room, name)
+		}
+	}
+}
+
+// goList returns the lines that the command go list prints.
+func goList(t *testing.T, args ...string) []string {
+	out, err := exec.Command("go", append([]string{"list"}, args...)...).Output()
+	require.NoError(t, err)
+	require.NotEmpty(t, out, "go list %s", args)
+	return strings.Split(strings.TrimSpace(string(out)), "\n")
+}
+
+const (
+	rootPath = "github.com/xmpp-push/push"
+	rootDir  = "../../.."
+)
+
 // checkedPackage is the source of a package, with its types.
 type checkedPackage struct {
-	dir   string
-	set   *token.FileSet
-	files []*ast.File
-	pkg   *types.Package
-	info  types.Info
+	dir     string // relative to the root
+	set     *token.FileSet
+	imports types.Importer
+	files   []*ast.File
+	pkg     *types.Package
+	info    types.Info
 }
 
 // checkRoot returns package push without its tests.
-func checkRoot(t *testing.T) *checkedPackage { return checkPackage(t, rootDir) }
+func checkRoot(t *testing.T) *checkedPackage {
+	exports := make(map[string]string)
+	for _, line := range goList(t, "-export", "-deps", "-f={{.ImportPath}}={{.Export}}", rootPath) {
+		importPath, file, _ := strings.Cut(line, "=")
+		exports[importPath] = file
+	}
+	open := func(importPath string) (io.ReadCloser, error) { return os.Open(exports[importPath]) }
+	set := token.NewFileSet()
+	return checkPackage(t, rootPath, set, importer.ForCompiler(set, "gc", open))
+}
 
-const rootDir = "../../.."
-
-// checkPackage returns the package in dir without its tests.
-func checkPackage(t *testing.T, dir string) *checkedPackage {
-	p := &checkedPackage{dir: dir, set: token.NewFileSet()}
-	names, err := filepath.Glob(dir + "/*.go")
+// checkPackage returns a package of this module without its tests.
+func checkPackage(
+	t *testing.T, importPath string, set *token.FileSet, imports types.Importer,
+) *checkedPackage {
+	dir := "." + strings.TrimPrefix(importPath, rootPath)
+	p := &checkedPackage{dir: dir, set: set, imports: imports}
+	names, err := filepath.Glob(filepath.Join(rootDir, dir, "*.go"))
 	require.NoError(t, err)
 	for _, name := range names {
 		if !strings.HasSuffix(name, "_test.go") {
@@ -77,17 +127,7 @@ func checkPackage(t *testing.T, dir string) *checkedPackage {
 			p.files = append(p.files, file)
 		}
 	}
-
-	const format = "{{.ImportPath}}={{.Export}}"
-	out, err := exec.Command("go", "list", "-export", "-deps", "-f", format, dir).Output()
-	require.NoError(t, err)
-	exports := make(map[string]string)
-	for line := range strings.Lines(string(out)) {
-		path, file, _ := strings.Cut(strings.TrimSpace(line), "=")
-		exports[path] = file
-	}
-	openExport := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
-	config := types.Config{Importer: importer.ForCompiler(p.set, "gc", openExport)}
+	config := types.Config{Importer: imports}
 	p.info.Uses = make(map[*ast.Ident]types.Object)
 	p.info.Types = make(map[ast.Expr]types.TypeAndValue)
 	p.pkg, err = config.Check(p.files[0].Name.Name, p.set, p.files, &p.info)
@@ -101,7 +141,23 @@ func (p *checkedPackage) fileOf(pos token.Pos) string {
 
 // isShell reports whether a file of p is not part of the core.
 func (p *checkedPackage) isShell(file string) bool {
-	return p.dir == rootDir && shellFile.MatchString(file)
+	return p.dir == "." && shellFile.MatchString(file)
+}
+
+// corePackages returns the packages of this module that the core's files in p
+// import, directly or not.
+func (p *checkedPackage) corePackages(t *testing.T) []string {
+	args := []string{"-deps"}
+	for _, file := range p.files {
+		if p.isShell(p.fileOf(file.Pos())) {
+			continue
+		}
+		for _, spec := range file.Imports {
+			args = append(args, strings.Trim(spec.Path.Value, `"`))
+		}
+	}
+	isForeign := func(name string) bool { return !strings.HasPrefix(name, rootPath+"/") }
+	return slices.DeleteFunc(goList(t, args...), isForeign)
 }
 
 // impurities describes everything in p that the core must not contain.
@@ -113,7 +169,7 @@ func (p *checkedPackage) impurities() (found []string) {
 		}
 		for n := range ast.Preorder(file) {
 			if what := p.impurity(n); what != "" {
-				found = append(found, name+" uses "+what)
+				found = append(found, path.Join(p.dir, name)+" uses "+what)
 			}
 		}
 	}

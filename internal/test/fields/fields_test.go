@@ -123,10 +123,12 @@ func TestLists(t *testing.T) {
 func TestEventFields(t *testing.T) {
 	onlyForClusters := []string{"Received"}
 	root := load(t, ".")
+	events := 0
 	for name, fields := range root.structs {
 		if root.functions[name+".event"] == nil {
 			continue
 		}
+		events++
 		check(t, name, "trace:Writer.Event", onlyForClusters)
 		check(t, name, "trace:Reader.event", onlyForClusters)
 		var notSlices []string
@@ -137,6 +139,7 @@ func TestEventFields(t *testing.T) {
 		}
 		check(t, name, "copyEvent", notSlices)
 	}
+	require.GreaterOrEqual(t, events, 20, "the test no longer finds all events")
 }
 
 // check reports each field of a struct that a function does not mention.
