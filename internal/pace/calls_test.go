@@ -11,8 +11,8 @@ func TestExpiredCallIsMissed(t *testing.T) {
 	o := newOwner(t)
 	o.call(1)
 	o.call(2)
-	isKnown := func(id uint64) bool { return id == idOf(2) }
-	withdraw := func() string { return numbers(o.WithdrawExpiredCalls(o.now, isKnown, read, o.cfg)) }
+	known := func(id uint64) bool { return id == idOf(2) }
+	withdraw := func() string { return numbers(o.WithdrawExpiredCalls(o.now, known, read, o.cfg)) }
 	expect(t, "withdrawn while it can ring", withdraw(), "[]")
 	o.sleep(time.Minute)
 	expect(t, "withdrawn", withdraw(), "[2]")
@@ -20,6 +20,13 @@ func TestExpiredCallIsMissed(t *testing.T) {
 	expect(t, "log", o.log, []string{"missed [1]"})
 	expect(t, "Class", o.Publish(o.now).Class, Important)
 	o.NumberParts(func(_ uint8, c *content) { expect(t, "class of content", c.class, Important) })
+}
+
+func TestCallExpiresFromItsBeginning(t *testing.T) {
+	o := newOwner(t)
+	began := toInstant(o.now.Add(-time.Second))
+	o.Add("", &Arrival{Class: Urgent, At: toInstant(o.now), CallBegan: began}, nil, o.cfg)
+	expect(t, "Next", o.Next(o.user, Held, o.cfg), o.now.Add(59*time.Second))
 }
 
 func TestMissedCallWaitsLikeMessage(t *testing.T) {

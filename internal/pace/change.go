@@ -108,8 +108,8 @@ func orphanOf[S comparable, C Content[C]](flight batchList[S, C]) Pacer[S, C] {
 	return p
 }
 
-// AwaitEarlierPublish lets a new Pacer wait for a publish that a removed one has
-// sent to the same device. Only a call can overtake that publish.
+// AwaitEarlierPublish lets a new Pacer wait for a publish that a removed one
+// has sent to the same device. Only a call can overtake that publish.
 func (p *Pacer[S, C]) AwaitEarlierPublish() {
 	p.state = InFlight
 	p.throttle.assumeClass(Urgent)

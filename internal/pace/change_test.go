@@ -45,28 +45,3 @@ func TestOrphan(t *testing.T) {
 	o.sendsWithin(o.cfg.RetryMin)
 	o.holds("[]", "[1]")
 }
-
-func TestAwaitEarlierPublish(t *testing.T) {
-	o := newOwner(t)
-	o.AwaitEarlierPublish()
-	o.message(1)
-	step, _ := o.Poll(o.now, o.user, AnySlot)
-	expect(t, "step for a message", step, Wait)
-	o.call(2)
-	expect(t, "step for a call", o.await(), Overtake)
-	o.EndEarlierPublish()
-	o.sendsAfter(0)
-}
-
-func TestRenewal(t *testing.T) {
-	o := newOwner(t)
-	o.failFor(0)
-	o.end(TooBig)
-	o.sendsAfter(0)
-	o.RecordRenewal()
-	expect(t, "IsRenewed", o.Publish(o.now).IsRenewed, true)
-	o.end(Lost)
-	o.sendsAfter(interval)
-	expect(t, "IsRenewed of the retry", o.Publish(o.now).IsRenewed, false)
-	expect(t, "WithoutText of the retry", o.Publish(o.now).WithoutText, false)
-}

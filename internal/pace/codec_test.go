@@ -139,9 +139,9 @@ func TestCodecFields(t *testing.T) {
 	}
 }
 
-// TestCodecRoundTrip checks that a snapshot restores a Pacer in which each field
-// is set. It fails for a new field, until the Codec codes it or notStored lists
-// it.
+// TestCodecRoundTrip checks that a snapshot restores a Pacer in which each
+// field is set. It fails for a new field, until the Codec codes it or notStored
+// lists it.
 func TestCodecRoundTrip(t *testing.T) {
 	notStored := []string{
 		// These only explain or order a publish.
@@ -158,7 +158,7 @@ func TestCodecRoundTrip(t *testing.T) {
 		flight: testList{{
 			session: "s2", noRetry: true, noRetryReason: resumed,
 			count: [3]int32{0, 2, 1}, latest: [3]instant{0, 50, 60}, since: 40, unreadWithoutID: 1,
-			stanzas: []Stanza{{hash: 1, event: 3}, {hash: 8 | 1, event: 4}, {hash: 16 | 2, event: 5}},
+			stanzas: []Stanza{{1, 3}, {8 | 1, 4}, {16 | 2, 5}},
 			text:    &text{at: 60, id: 16, sender: "a", covered: &text{at: 50, id: 8, body: "b"}},
 			carried: []carried[content]{{content{class: Important, body: "b"}, 50, 8, 1}},
 		}},

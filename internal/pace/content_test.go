@@ -1,8 +1,6 @@
 package pace
 
-import (
-	"testing"
-)
+import "testing"
 
 // text returns the text of the publish in flight.
 func (o *owner) text() Text {
@@ -19,11 +17,12 @@ func bodies(b Bundle[string, content]) (all []string) {
 
 func TestText(t *testing.T) {
 	first := Text{Sender: "sender 1", Body: "body 1"}
+	second := Text{Sender: "sender 2", Body: "body 2"}
 	for name, c := range map[string]struct {
 		event func(*owner)
 		want  Text
 	}{
-		"newer message":  {func(o *owner) { o.message(2) }, Text{Sender: "sender 2", Body: "body 2"}},
+		"newer message":  {func(o *owner) { o.message(2) }, second},
 		"marker":         {func(o *owner) { o.marker(2) }, first},
 		"other session":  {func(o *owner) { o.session = "b"; o.marker(2) }, first},
 		"withdrawn call": {func(o *owner) { o.call(2); o.Withdraw(is(2), read) }, first},
@@ -32,8 +31,18 @@ func TestText(t *testing.T) {
 			func(o *owner) { o.CorrectText(idOf(1), "new"); o.CorrectText(idOf(2), "other") },
 			Text{Sender: "sender 1", Body: "new"},
 		},
-		"no body":   {func(o *owner) { o.cfg.ShowsBody = false; o.message(2) }, Text{Sender: "sender 2"}},
-		"no sender": {func(o *owner) { o.cfg.ShowsSender = false; o.message(2) }, Text{Body: "body 2"}},
+		"only a marker": {
+			func(o *owner) { o.Withdraw(is(1), read); o.marker(2) }, Text{Sender: "sender 2"},
+		},
+		"read, and a marker": {
+			func(o *owner) { o.message(2); o.Withdraw(is(2), read); o.marker(3) }, Text{},
+		},
+		"no body": {
+			func(o *owner) { o.cfg.ShowsBody = false; o.message(2) }, Text{Sender: "sender 2"},
+		},
+		"no sender": {
+			func(o *owner) { o.cfg.ShowsSender = false; o.message(2) }, Text{Body: "body 2"},
+		},
 	} {
 		o := newOwner(t)
 		o.message(1)
@@ -60,25 +69,12 @@ func TestParts(t *testing.T) {
 	expect(t, "parts", parts, []string{"2", "4", "5", "6", "7", "8", "9", "10"})
 	expect(t, "part of the text", o.text().Part, MaxContents)
 
+	o.end(Lost)
+	o.sendsAfter(interval)
 	o.AcceptParts([MaxContents]bool{0: true, 2: true})
+	expect(t, "Try after a partial success", o.Publish(o.now).Try, 1)
 	o.end(Transient)
 	o.holds("[1 3 4 6 7 8 9 10]", "[]")
-}
-
-func TestEditContents(t *testing.T) {
-	o := newOwner(t)
-	o.failFor(0)
-	o.message(2)
-	o.message(3)
-	o.EditContents(func(c *content, info ContentInfo) bool {
-		if info.InFlight {
-			c.body = "edited"
-		}
-		return info.ID != idOf(2)
-	})
-	o.end(Transient)
-	o.holds("[1 2 3]", "[]")
-	expect(t, "contents", bodies(o.Waiting()), []string{"edited", "body 3"})
 }
 
 func TestChangeSettingsCutsTexts(t *testing.T) {

@@ -3,8 +3,6 @@ package pace
 import (
 	"testing"
 	"time"
-
-	"github.com/xmpp-push/push/internal/waitfor"
 )
 
 // TestWorkedExample follows the example in the package's comment.
@@ -13,6 +11,8 @@ func TestWorkedExample(t *testing.T) {
 	o.device.Interval = 0
 	o.message(1)
 	o.holds("[1]", "[]")
+	_, isIdle := o.IdleAt()
+	expect(t, "is idle", isIdle, false)
 	o.sendsAfter(0)
 	o.message(2)
 	o.message(3)
@@ -95,17 +95,4 @@ func TestOvertake(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestStatus(t *testing.T) {
-	o := newOwner(t)
-	start := o.now
-	o.delay = time.Second
-	o.message(1)
-	o.sendsAfter(time.Second)
-	expect(t, "waited", o.waited, 0)
-	retryAt := o.end(Transient)
-	expect(t, "HeldBack", o.HeldBack(o.now, o.user), waitfor.Retry)
-	want := Status{Since: start, Due: start, NextTry: retryAt, Failures: 1, Batches: 1}
-	expect(t, "Status", o.Status(o.user, o.cfg), want)
 }

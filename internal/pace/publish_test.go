@@ -95,6 +95,22 @@ func TestLongOutage(t *testing.T) {
 	assert.Zero(t, o.end(Transient), "the next try of a message that expires before it")
 }
 
+// A new notification does not inherit the long waits of an outage that is over.
+func TestOutageEnds(t *testing.T) {
+	for outcome, after := range map[Outcome]time.Duration{
+		Accepted: interval, Disabled: interval, Abandoned: 2 * time.Hour,
+	} {
+		o := newOwner(t)
+		o.failFor(6 * time.Hour)
+		o.end(outcome)
+		o.sleep(after)
+		o.marker(2)
+		o.sendsAfter(0)
+		o.end(Transient)
+		o.sendsAfter(interval)
+	}
+}
+
 // TestRecentAlert follows the example in the comment of limitRetryWait.
 func TestRecentAlert(t *testing.T) {
 	o := newOwner(t)
@@ -109,8 +125,17 @@ func TestRecentAlert(t *testing.T) {
 	}
 }
 
-func TestRecentAlertRisksNoDevice(t *testing.T) {
+func TestRecentAlertKeepsWait(t *testing.T) {
+	// Each try may have rung.
 	o := newOwner(t)
+	o.failFor(6 * time.Hour)
+	o.message(2)
+	o.end(Transient)
+	o.sendsAfter(newAlertWait)
+	o.reply(Reply{Outcome: Transient, MayHaveRung: true})
+	o.sendsWithin(30 * time.Minute)
+
+	o = newOwner(t)
 	o.device.IsNearlyDisabled = true
 	o.failFor(6 * time.Hour)
 	o.end(Blamed)
@@ -145,16 +170,16 @@ func TestServiceBlock(t *testing.T) {
 }
 
 func TestHostDelay(t *testing.T) {
-	postpone := func(o *owner) { o.reply(Reply{Outcome: Postponed, NotBefore: o.now.Add(time.Hour)}) }
+	delay := func(o *owner) { o.reply(Reply{Outcome: Postponed, NotBefore: o.now.Add(time.Hour)}) }
 	for name, c := range map[string]struct {
 		steps func(*owner)
 		want  time.Duration
 	}{
-		"further message": {func(o *owner) { postpone(o); o.message(2) }, time.Hour},
-		"call":            {func(o *owner) { postpone(o); o.call(2) }, 0},
-		"ended":           {func(o *owner) { postpone(o); o.EndHostDelay() }, time.Second},
-		"ended in flight": {func(o *owner) { o.EndHostDelay(); postpone(o) }, time.Second},
-		"read":            {func(o *owner) { postpone(o); o.Withdraw(is(1), read); o.message(2) }, 0},
+		"further message": {func(o *owner) { delay(o); o.message(2) }, time.Hour},
+		"call":            {func(o *owner) { delay(o); o.call(2) }, 0},
+		"ended":           {func(o *owner) { delay(o); o.EndHostDelay() }, time.Second},
+		"ended in flight": {func(o *owner) { o.EndHostDelay(); delay(o) }, time.Second},
+		"read":            {func(o *owner) { delay(o); o.Withdraw(is(1), read); o.message(2) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newOwner(t)

@@ -10,8 +10,8 @@ import (
 
 const grace = 10 * time.Minute
 
-// newQuietOwner returns an owner whose user is active on another device, so that
-// message 1 waits.
+// newQuietOwner returns an owner whose user is active on another device, so
+// that message 1 waits.
 func newQuietOwner(t *testing.T) *owner {
 	o := newOwner(t)
 	o.grace = grace
@@ -21,7 +21,7 @@ func newQuietOwner(t *testing.T) *owner {
 }
 
 func TestQuietTime(t *testing.T) {
-	push2 := &wishes.Push2{Matches: []wishes.Match{{Grace: 3 * time.Minute}, {Grace: time.Hour}}}
+	own := &wishes.Push2{Matches: []wishes.Match{{Grace: grace / 2}, {Grace: time.Hour}}}
 	for name, c := range map[string]struct {
 		event func(*owner)
 		want  time.Duration
@@ -32,7 +32,7 @@ func TestQuietTime(t *testing.T) {
 		"shorter grace":    {func(o *owner) { o.grace = time.Minute; o.message(2) }, time.Minute},
 		"longer grace":     {func(o *owner) { o.grace = time.Hour; o.message(2) }, grace},
 		"shorter MaxGrace": {func(o *owner) { o.user.MaxGrace = time.Minute }, time.Minute},
-		"client's grace":   {func(o *owner) { o.user.MaxGrace = 0; o.user.Push2 = push2 }, 3 * time.Minute},
+		"client's grace":   {func(o *owner) { o.user.MaxGrace = 0; o.user.Push2 = own }, grace / 2},
 		"restart":          {func(o *owner) { o.AwaitReconnect(o.now.Add(time.Hour)) }, time.Hour},
 		"flush":            {func(o *owner) { o.Flush(o.now, FlushOptions{}) }, grace},
 		"flush with Quiet": {func(o *owner) { o.Flush(o.now, FlushOptions{Quiet: true}) }, 0},
@@ -60,6 +60,8 @@ func TestQuietTimeBeginsInQueue(t *testing.T) {
 	o.message(1)
 	expect(t, "step", o.await(), Queue)
 	expect(t, "LeaveQueue", o.LeaveQueue(o.now, User{DoNotDisturb: true}), false)
+	_, ok := o.Begin(o.now, User{DoNotDisturb: true}, interval, false)
+	expect(t, "Begin", ok, false)
 	o.sendsAfter(0) // she may be disturbed again
 }
 
@@ -70,9 +72,12 @@ func TestFetch(t *testing.T) {
 		log   []string
 	}{
 		"stays connected": {func(*owner) {}, forever, []string{"fetched [1]"}},
-		"is gone":         {func(o *owner) { o.user.IsConnected = false }, grace, nil},
-		"was gone":        {(*owner).EndFetch, grace, nil},
-		"new message":     {func(o *owner) { o.message(2) }, grace, nil},
+		"do not disturb": {
+			func(o *owner) { o.user.DoNotDisturb = true }, forever, []string{"fetched [1]"},
+		},
+		"is gone":     {func(o *owner) { o.user.IsConnected = false }, grace, nil},
+		"was gone":    {(*owner).EndFetch, grace, nil},
+		"new message": {func(o *owner) { o.message(2) }, grace, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newQuietOwner(t)

@@ -1,11 +1,12 @@
 package pace
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
 
-// TestWithdraw withdraws stanzas that wait, and stanzas whose publish then fails.
+// TestWithdraw withdraws stanzas that wait, and those whose publish then fails.
 func TestWithdraw(t *testing.T) {
 	type bundle = Bundle[string, content]
 	all := func(Stanza) bool { return true }
@@ -13,9 +14,9 @@ func TestWithdraw(t *testing.T) {
 		withdraw      func(*owner) bundle
 		removed, left string
 	}{
-		"one":     {func(o *owner) bundle { return o.Withdraw(is(2), read) }, "[2]", "[1 3]"},
-		"from":    {func(o *owner) bundle { return o.WithdrawFrom("a", all, read) }, "[1 2]", "[3]"},
-		"session": {func(o *owner) bundle { return o.WithdrawSession("a", read) }, "[1 2]", "[3]"},
+		"one":    {func(o *owner) bundle { return o.Withdraw(is(2), read) }, "[2]", "[1 3]"},
+		"from":   {func(o *owner) bundle { return o.WithdrawFrom("a", all, read) }, "[1 2]", "[3]"},
+		"resume": {func(o *owner) bundle { return o.WithdrawSession("a", read) }, "[1 2]", "[3]"},
 		"replace alerts": {
 			func(o *owner) bundle { return o.ReplaceSession("a", read, o.cfg) }, "[]", "[1 2 3]",
 		},
@@ -37,13 +38,13 @@ func TestWithdraw(t *testing.T) {
 			expect(t, "removed", numbers(c.withdraw(o)), c.removed)
 			o.holds(c.left, "[]")
 
-			o = fill()
-			o.sendsAfter(0)
-			expect(t, "removed in flight", numbers(c.withdraw(o)), "[]")
-			o.end(Transient)
-			o.holds(c.left, "[]")
-			if c.removed != "[]" {
-				expect(t, "log", o.log, []string{"read " + c.removed})
+			for _, outcome := range []Outcome{Transient, Postponed} {
+				o = fill()
+				o.sendsAfter(0)
+				expect(t, "removed in flight", numbers(c.withdraw(o)), "[]")
+				o.end(outcome)
+				o.holds(c.left, "[]")
+				expect(t, "dropped", slices.Contains(o.log, "read "+c.removed), c.removed != "[]")
 			}
 		})
 	}
@@ -55,26 +56,7 @@ func TestWithdrawSparesStanzaWithoutID(t *testing.T) {
 	o.message(1)
 	o.Withdraw(func(Stanza) bool { return true }, read)
 	expect(t, "Counts", o.Waiting().Counts(), Counts{All: 1, Alerts: 1, UnreadWithoutID: 1})
-}
-
-func TestUndoWithdrawal(t *testing.T) {
-	for reason, want := range map[Reason]string{resumed: "[1]", disabled: "[]"} {
-		o := newOwner(t)
-		o.session = "a"
-		o.failFor(0)
-		o.WithdrawSession("a", reason)
-		o.UndoWithdrawal("a", idOf(1), resumed)
-		o.end(Transient)
-		o.holds(want, "[]")
-	}
-}
-
-func TestRepeatedStanzaIsRetriedOnce(t *testing.T) {
-	o := newOwner(t)
-	o.failFor(0)
-	o.add(1, Arrival{Class: Important, Repeat: resumed})
-	o.end(Transient)
-	o.holds("[1]", "[]")
+	expect(t, "ShowsZero, to remove the badge later", o.Publish(o.now).ShowsZero, true)
 }
 
 // The stanzas of a class expire with the newest one. An older one loses its

@@ -41,6 +41,7 @@ Reply         trace:readPublish
 rareState     registration.pruneRare countFrom
 
 internal/pace:batch           internal/pace:batch.merge session noRetry
+internal/pace:batch           internal/pace:Codec.Orphan
 internal/chats:Memory         internal/chats:Memory.Adopt
 internal/chats:Memory         internal/chats:Memory.Code
 internal/chats:Memory         internal/chats:Memory.IsEmpty
