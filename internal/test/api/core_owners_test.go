@@ -137,8 +137,8 @@ func (p *checkedPackage) nameOf(t types.Type) string {
 	return ""
 }
 
-// qualifiedName returns the name of t as the source of p writes it, without type
-// arguments. It returns "" if t has no name.
+// qualifiedName returns the name of t as the source of p writes it, without
+// type arguments. It returns "" if t has no name.
 func (p *checkedPackage) qualifiedName(t types.Type) string {
 	named, ok := types.Unalias(t).(*types.Named)
 	if !ok {

@@ -58,21 +58,23 @@ func TestCoreIsPure(t *testing.T) {
 	assert.ElementsMatch(t, exceptions, found)
 }
 
-// TestImportsOfRooms checks what the packages that hold the root's machinery
-// must not import, not even through another package.
+// TestImportsOfRooms checks the table of the rooms in internal/README.md. It
+// also counts imports through other packages.
 func TestImportsOfRooms(t *testing.T) {
-	const (
-		chats    = rootPath + "/internal/chats"
-		dispatch = rootPath + "/internal/dispatch"
-		pace     = rootPath + "/internal/pace"
-	)
-	for room, forbidden := range map[string][]string{
-		chats:    {rootPath, pace, dispatch, dispatch + "/feedback"},
-		pace:     {rootPath, chats, dispatch, dispatch + "/feedback"},
-		dispatch: {rootPath},
-	} {
-		for _, name := range goList(t, "-deps", room+"/...") {
-			assert.False(t, slices.Contains(forbidden, name), "%s imports %s", room, name)
+	mayImport := map[string][]string{
+		"pace":               {"dispatch/sendqueue"},
+		"chats":              nil,
+		"dispatch/sendqueue": nil,
+		"dispatch":           {"dispatch/sendqueue"},
+	}
+	const internal = rootPath + "/internal/"
+	for room, allowed := range mayImport {
+		for _, name := range goList(t, "-deps", internal+room+"/...") {
+			other := strings.TrimPrefix(name, internal)
+			_, isRoom := mayImport[other]
+			if name == rootPath || isRoom && other != room && !slices.Contains(allowed, other) {
+				t.Errorf("%s imports %s", room, other)
+			}
 		}
 	}
 }
