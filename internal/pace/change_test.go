@@ -45,3 +45,35 @@ func TestOrphan(t *testing.T) {
 	o.sendsWithin(o.cfg.RetryMin)
 	o.holds("[]", "[1]")
 }
+
+// A new request outdates only the publish in flight.
+func TestRecordRenewal(t *testing.T) {
+	o := newOwner(t)
+	o.message(1)
+	o.RecordRenewal()
+	o.send()
+	expect(t, "IsRenewed after an earlier request", o.Publish(o.now).IsRenewed, false)
+	o.end(TooBig)
+	o.send()
+	expect(t, "WithoutText", o.Publish(o.now).WithoutText, true)
+
+	o.RecordRenewal()
+	expect(t, "IsRenewed", o.Publish(o.now).IsRenewed, true)
+	o.end(Transient)
+	o.send()
+	expect(t, "IsRenewed for the retry", o.Publish(o.now).IsRenewed, false)
+	expect(t, "WithoutText for the retry", o.Publish(o.now).WithoutText, false)
+}
+
+func TestAwaitEarlierPublish(t *testing.T) {
+	o := newOwner(t)
+	o.AwaitEarlierPublish()
+	o.message(1)
+	step, _ := o.Poll(o.now.Add(time.Hour), o.user, o.turn)
+	expect(t, "the step for a message", step, Wait)
+	o.call(2)
+	expect(t, "the step for a call", o.await(), Overtake)
+	o.EndEarlierPublish()
+	o.sendsAfter(0)
+	o.holds("[]", "[1 2]")
+}

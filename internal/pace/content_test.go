@@ -1,6 +1,9 @@
 package pace
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+)
 
 // text returns the text of the publish in flight.
 func (o *owner) text() Text {
@@ -91,4 +94,25 @@ func TestChangeSettingsCutsTexts(t *testing.T) {
 	o.sendsAfter(interval)
 	expect(t, "text of the retry", o.text(), Text{Sender: "sender 2"})
 	expect(t, "contents", bodies(o.Flight()), []string{"", ""})
+}
+
+// A stanza that loses its content still counts.
+func TestEditContents(t *testing.T) {
+	o := newOwner(t)
+	o.message(1)
+	o.send()
+	o.message(2)
+	o.message(3)
+	o.EditContents(func(c *content, info ContentInfo) bool {
+		c.body = fmt.Sprint("in flight: ", info.InFlight)
+		return info.ID != idOf(2)
+	})
+	o.end(Transient)
+	bodies := make(map[uint64]string)
+	for id, c := range o.Waiting().Contents {
+		bodies[id] = c.body
+	}
+	want := map[uint64]string{idOf(1): "in flight: true", idOf(3): "in flight: false"}
+	expect(t, "contents", bodies, want)
+	o.holds("[1 2 3]", "[]")
 }

@@ -1,8 +1,11 @@
 package pace
 
 import (
+	"fmt"
 	"testing"
 	"time"
+
+	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 )
 
 // TestWorkedExample follows the example in the package's comment.
@@ -95,4 +98,43 @@ func TestOvertake(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLanes(t *testing.T) {
+	o := newOwner(t)
+	isIn := func(what string, want sendqueue.Lane) {
+		t.Helper()
+		expect(t, "the lane of "+what, o.Ticket(o.now).Lane, want)
+	}
+	o.message(1)
+	isIn("a first message", sendqueue.New)
+	o.send()
+	o.end(Accepted)
+	o.message(2)
+	isIn("a message after a success", sendqueue.Further)
+	o.send()
+	o.reply(Reply{Outcome: Transient})
+	isIn("a message without a reply", sendqueue.Ignored)
+	o.send()
+	o.end(Transient)
+	isIn("a message after an error", sendqueue.Retry)
+	o.call(3)
+	isIn("a new call", sendqueue.Call)
+	o.send()
+	o.end(Transient)
+	isIn("a call after an error", sendqueue.Further)
+}
+
+// A device that waits in a crowd can leave it for another sender.
+func TestNewSenderQueuesAgain(t *testing.T) {
+	o := newOwner(t)
+	for n, c := range []struct {
+		senders sendqueue.Senders
+		want    Step
+	}{{1, Queue}, {1, Wait}, {2, Queue}} {
+		o.add(n+1, Arrival{Class: Important, Senders: c.senders})
+		step, _ := o.Poll(o.now, o.user, o.turn)
+		expect(t, fmt.Sprint("the step for message ", n+1), step, c.want)
+	}
+	expect(t, "Senders", o.Ticket(o.now).Senders, 1|2)
 }

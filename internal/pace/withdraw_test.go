@@ -79,3 +79,46 @@ func TestExpire(t *testing.T) {
 	expire(time.Hour, "[2 3]")
 	o.sendsAfter(forever)
 }
+
+// A resumed session delivers its stanzas, unless it turns out to lack one.
+func TestUndoWithdrawal(t *testing.T) {
+	for _, c := range []struct {
+		id      int
+		reason  Reason
+		waiting string
+	}{
+		{1, resumed, "[1]"},
+		{2, resumed, "[]"}, // the publish does not have that stanza
+		{1, read, "[]"},    // it was withdrawn for another reason
+	} {
+		o := newOwner(t)
+		o.session = "phone"
+		o.message(1)
+		o.send()
+		o.WithdrawSession("phone", resumed)
+		o.UndoWithdrawal("phone", idOf(c.id), c.reason)
+		o.end(Transient)
+		o.holds(c.waiting, "[]")
+	}
+}
+
+func TestRetryHasRepeatedStanzaOnce(t *testing.T) {
+	o := newOwner(t)
+	o.message(1)
+	o.send()
+	o.add(1, Arrival{Class: Important, Repeat: read})
+	o.end(Transient)
+	o.holds("[1]", "[]")
+	expect(t, "dropped", o.log, []string{"read [1]"})
+}
+
+// An event has not ended while one of its stanzas is pending.
+func TestEndedEvents(t *testing.T) {
+	o := newOwner(t)
+	for n, event := range []uint64{7, 8, 8} {
+		o.Add("", &Arrival{At: toInstant(o.now), ID: idOf(n + 1), Event: event}, nil, o.cfg)
+	}
+	gone := o.Withdraw(func(st Stanza) bool { return st.ID() != idOf(3) }, read)
+	expect(t, "Events", gone.Events(), []uint64{7, 8})
+	expect(t, "EndedEvents", gone.EndedEvents(&o.testPacer), []uint64{7})
+}
