@@ -158,13 +158,12 @@ func (a *accountState) End(k Key, reply Reply, now time.Time, e *Effects) Result
 		r.pace.AcceptParts(reply.Accepted)
 	}
 	r.recordRingSign(ringSign(reply), e)
-	publish := r.pace.Publish(now)
-	res := Result{Overtaken: publish.IsOvertaken && reply.Missing}
-	res.Outcome = a.judgeReply(r, reply, &publish, now)
+	res := Result{Outcome: a.judgeReply(r, reply, now)}
+	res.Overtaken = reply.Missing && r.pace.Publish(now).IsOvertaken
 	if res.Outcome == OutcomeAccepted || reply.Failure == ErrNoWayBack {
 		r.series().markSent() // the next login may be due to this push; see echoReason
 	}
-	outcome := a.applyOutcome(r, reply, &publish, now, &res, e)
+	outcome := a.applyOutcome(r, reply, now, &res, e)
 	res.RetryAt = a.endPublish(r, outcome, reply, now, e)
 	if outcome == pace.Disabled {
 		a.stopNotifying(r, e)
@@ -213,8 +212,8 @@ func (a *accountState) wakeBeforeExpiry(s *session, now time.Time, e *Effects) {
 
 // schedule sets the time of r's waiting notification; see pace.Pacer.Schedule.
 func (a *accountState) schedule(r *registration, t pace.Timing) waitfor.Cause {
-	device := a.deviceOf(r)
-	return r.pace.Schedule(t, a.userOf(r), &device, a.pacing())
+	device := func() pace.Device { return a.deviceOf(r) }
+	return r.pace.Schedule(t, a.userOf(r), device, a.pacing())
 }
 
 // dropExpired drops waiting stanzas that are too old. If a call can no longer

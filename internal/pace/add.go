@@ -116,13 +116,17 @@ type Timing struct {
 //
 // If the user or the host wants the stanzas to wait longer than t says,
 // Schedule returns the cause. Otherwise it returns zero.
-func (p *Pacer[S, C]) Schedule(t Timing, u User, d *Device, cfg *Settings) waitfor.Cause {
+//
+// The function device is called only if a failed publish delays the next one.
+func (p *Pacer[S, C]) Schedule(
+	t Timing, u User, device func() Device, cfg *Settings,
+) waitfor.Cause {
 	if t.IsRationed {
 		t.SendAt = p.throttle.wakeAt(t.SendAt)
 	}
 	p.schedule(t)
-	if t.Class == Important {
-		p.limitRetryWait(0, d, cfg)
+	if t.Class == Important && p.throttle.retryAt != 0 {
+		p.limitRetryWait(0, new(device()), cfg)
 	}
 	if quiet := p.quiet.wait(u); quiet.until > t.SendAt && !p.skipsQuietTime() {
 		return quiet.cause

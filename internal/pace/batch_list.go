@@ -62,9 +62,12 @@ func (l batchList[S, C]) hasCall() bool { return l.class() == Urgent || l.hasCal
 
 // hasCallEnd reports whether the batches include the end of a call.
 func (l batchList[S, C]) hasCallEnd() bool {
-	return slices.ContainsFunc(l, func(b batch[S, C]) bool {
-		return b.callEnded && b.latest[Plain] != 0
-	})
+	for i := range l {
+		if b := &l[i]; b.callEnded && b.latest[Plain] != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // firstArrival returns the time at which the first of the stanzas arrived, or

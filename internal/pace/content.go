@@ -21,9 +21,9 @@ type Content[C any] interface {
 	// WithoutBody returns the content that may be sent if Settings.ShowsBody is
 	// not set, and reports whether it differs.
 	WithoutBody() (_ C, isCut bool)
-	// Rank returns the worth of the content among the older and newer ones of a
-	// full notification. The oldest content with the lowest rank leaves.
-	Rank(older, newer []*C) int
+	// LeastNeeded returns the index of the content that leaves a full
+	// notification. The list begins with the oldest. The receiver is not used.
+	LeastNeeded(list []*C) int
 }
 
 // MaxContents limits the number of stanzas whose content a notification
@@ -54,20 +54,14 @@ func trimCarried[C Content[C]](list []carried[C]) []carried[C] {
 	return list
 }
 
-// leastNeeded returns the index of the oldest content with the lowest rank.
-func leastNeeded[C Content[C]](list []*carried[C]) (index int) {
+// leastNeeded returns the index of the content that leaves a full notification.
+func leastNeeded[C Content[C]](list []*carried[C]) int {
 	contents := make([]*C, len(list))
 	for i, c := range list {
 		contents[i] = &c.content
 	}
-	var lowest int
-	for i, c := range list {
-		if rank := c.content.Rank(contents[:i], contents[i+1:]); i == 0 || rank < lowest {
-			lowest = rank
-			index = i
-		}
-	}
-	return index
+	var zero C
+	return zero.LeastNeeded(contents)
 }
 
 // A ContentInfo describes the stanza of a content.

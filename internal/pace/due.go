@@ -96,12 +96,12 @@ func (p *Pacer[S, C]) waitOf(u User, causes waitfor.Cause) (w wait) {
 	consider(p.throttle.pauseCause(), p.throttle.pausedUntil)
 	consider(waitfor.Retry, p.throttle.retryAt)
 	switch {
-	case p.skipsQuietTime():
-	case p.waiting.hasCall(): // only the host can delay a call
-		consider(p.quiet.delayCause(), p.quiet.notBefore)
-	default:
+	case causes&waitfor.Quiet == 0, p.hasNewCall():
+	case !p.waiting.hasCall():
 		quiet := p.quiet.wait(u)
 		consider(quiet.cause, quiet.until)
+	case p.priority == priorityDelayed: // only the host can delay a call
+		consider(p.quiet.delayCause(), p.quiet.notBefore)
 	}
 	return w
 }

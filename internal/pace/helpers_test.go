@@ -17,7 +17,6 @@ type (
 type content struct {
 	class Class
 	body  string
-	rank  int
 }
 
 func (c content) Class() Class { return c.class }
@@ -28,10 +27,18 @@ func (c content) AsMissed() content {
 }
 
 func (c content) WithoutBody() (content, bool) {
-	return content{class: c.class, rank: c.rank}, c.body != ""
+	return content{class: c.class}, c.body != ""
 }
 
-func (c content) Rank(_, _ []*content) int { return c.rank }
+// LeastNeeded chooses the oldest content with the lowest class.
+func (content) LeastNeeded(list []*content) (index int) {
+	for i, c := range list {
+		if c.class < list[index].class {
+			index = i
+		}
+	}
+	return index
+}
 
 const (
 	resumed Reason = iota + 1

@@ -86,12 +86,14 @@ func (o *owner) add(n int, a Arrival) waitfor.Cause {
 	a.CallBegan = a.At
 	a.From = fmt.Sprint("sender ", n)
 	a.Body = fmt.Sprint("body ", n)
-	o.Add(o.session, &a, &content{class: a.Class, body: a.Body, rank: int(a.Class)}, o.cfg)
+	o.Add(o.session, &a, &content{class: a.Class, body: a.Body}, o.cfg)
 	return o.Schedule(Timing{
 		SendAt: toInstant(o.now.Add(o.delay)), Grace: o.grace, Class: a.Class,
 		IsCall: a.Class == Urgent || a.EndsCall, IsRationed: a.Kind == CountUpdate,
-	}, o.user, &o.device, o.cfg)
+	}, o.user, o.describe, o.cfg)
 }
+
+func (o *owner) describe() Device { return o.device }
 
 func (o *owner) marker(n int)  { o.add(n, Arrival{Class: Plain}) }
 func (o *owner) message(n int) { o.add(n, Arrival{Class: Important}) }
@@ -153,7 +155,7 @@ func (o *owner) end(outcome Outcome) time.Time {
 
 func (o *owner) reply(r Reply) time.Time {
 	drop := func(b Bundle[string, content], why Reason) { o.note(reasonNames[why], b) }
-	return o.End(o.now, r, o.user, &o.device, o.cfg, drop)
+	return o.End(o.now, r, o.user, o.describe, o.cfg, drop)
 }
 
 // failFor lets message 1 fail for at least d. Its last try is then in flight.

@@ -139,18 +139,23 @@ type Reply struct {
 // again, End returns the time of that try, or zero if no stanza will be left by
 // then. After Postponed, it returns the end of the delay, even if they expire
 // before it. Stanzas that were withdrawn in flight are not tried again, but
-// passed to drop.
+// passed to drop. The function device is not called for an accepted publish.
 func (p *Pacer[S, C]) End(
-	now time.Time, r Reply, u User, d *Device, cfg *Settings, drop func(Bundle[S, C], Reason),
+	now time.Time, r Reply, u User, device func() Device, cfg *Settings,
+	drop func(Bundle[S, C], Reason),
 ) (retryAt time.Time) {
+	if r.Outcome == Accepted {
+		p.throttle.recordSuccess()
+		p.endPublish()
+		return time.Time{}
+	}
+	d := new(device())
 	plan := p.planAfter(now, r, d, cfg)
 	if r.Outcome.isFailure() {
 		p.throttle.recordFailure(r.IsAnswered, p.state == overtaken, now)
 	}
 	switch r.Outcome {
-	case Accepted:
-		p.throttle.recordSuccess()
-		p.endPublish()
+	case Accepted: // see above
 	case Vetoed, Abandoned:
 		p.endPublish()
 	case Rejected:

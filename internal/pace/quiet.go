@@ -89,7 +89,10 @@ func (q *quietTime) wait(u User) (w wait) {
 	}
 	w.extend(q.delayCause(), q.notBefore)
 	w.extend(waitfor.Fetch, q.fetchEnd())
-	if grace := q.currentGrace(u); grace != 0 && u.LastActive != 0 {
+	if u.LastActive == 0 {
+		return w
+	}
+	if grace := q.currentGrace(u); grace != 0 {
 		w.extend(waitfor.Grace, toInstant(u.LastActive.Time().Add(grace)))
 	}
 	return w

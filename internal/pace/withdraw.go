@@ -104,7 +104,8 @@ func (p *Pacer[S, C]) Clear() Bundle[S, C] {
 func (p *Pacer[S, C]) WithdrawExpiredCalls(
 	now time.Time, match func(id uint64) bool, reason Reason, cfg *Settings,
 ) Bundle[S, C] {
-	if now.Before(p.waiting.firstExpiry(cfg)) {
+	hasCall := p.waiting.class() == Urgent || p.flight.class() == Urgent
+	if !hasCall || now.Before(p.waiting.firstExpiry(cfg)) {
 		return Bundle[S, C]{}
 	}
 	hasExpired := func(b *batch[S, C]) bool { return b.hasExpired(Urgent, toInstant(now), cfg) }
