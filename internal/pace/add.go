@@ -155,8 +155,8 @@ func (p *Pacer[S, C]) schedule(t Timing) {
 	}
 }
 
-// ResetUnread records that the device shows no unread count, and that no pending
-// stanza is unread.
+// ResetUnread records that the device shows no unread count, and that no
+// pending stanza is unread.
 func (p *Pacer[S, C]) ResetUnread() {
 	p.hasBadge = false
 	for b := range p.batches {

@@ -11,8 +11,8 @@ import (
 	"github.com/xmpp-push/push/internal/waitfor"
 )
 
-// An owner drives a Pacer through its exported methods, as the package's comment
-// describes. The tests number their stanzas from 1.
+// An owner drives a Pacer through its exported methods, as the package's
+// comment describes. The tests number their stanzas from 1.
 type owner struct {
 	testPacer
 	t      *testing.T

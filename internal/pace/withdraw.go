@@ -50,8 +50,8 @@ func (p *Pacer[S, C]) WithdrawSession(s S, reason Reason) Bundle[S, C] {
 // UndoWithdrawal takes back a WithdrawSession with the given reason for the
 // stanzas in flight, because s has not delivered the one with the given ID.
 //
-// Limit: If a new session has replaced s, the owner no longer reports what s has
-// not delivered. The stanzas are then dropped if their publish fails.
+// Limit: If a new session has replaced s, the owner no longer reports what s
+// has not delivered. The stanzas are then dropped if their publish fails.
 func (p *Pacer[S, C]) UndoWithdrawal(s S, id uint64, reason Reason) {
 	for i := range p.flight {
 		if b := &p.flight[i]; b.session == s && b.contains(id) {
