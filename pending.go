@@ -165,7 +165,7 @@ func (a *accountState) End(k Key, reply Reply, now time.Time, e *Effects) Result
 	}
 	outcome := a.applyOutcome(r, reply, now, &res, e)
 	res.RetryAt = a.endPublish(r, outcome, reply, now, e)
-	if outcome == pace.Disabled {
+	if !res.Update.Disabled.IsZero() {
 		a.stopNotifying(r, e)
 	}
 	return res

@@ -110,7 +110,7 @@ const (
 	Vetoed                   // the host has not sent them
 	Abandoned                // the publish has failed, and another would too
 	Rejected                 // an error blames the device; a hold follows
-	Disabled                 // an error has disabled the device
+	Disabled                 // errors have disabled the device
 )
 
 // After these outcomes, the stanzas are tried again.
