@@ -43,6 +43,22 @@ func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
 	e.startWriteBack(en)
 }
 
+// skipsSuccess reports whether a success of the registration k would not be
+// stored now. That is so while reads wait for a slot during Close, if the
+// success would only renew the date in Health.Succeeded. The writes for a crowd
+// would delay those reads, and an alert is lost if its read comes too late.
+func (e *Engine) skipsSuccess(en *entry, k Key) bool {
+	if !e.closing.Load() || e.reads.Waiting() == 0 {
+		return false
+	}
+	r := en.find(k)
+	if r == nil {
+		return false
+	}
+	h := r.health()
+	return !h.Succeeded.IsZero() && h == Health{Succeeded: h.Succeeded}
+}
+
 // storeLogins writes to the Store which disabled registrations are tried once
 // more because of the effects eff (see accountState.allowTryAtLogin).
 //
