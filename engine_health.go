@@ -43,8 +43,8 @@ func (e *Engine) queueUpdate(en *entry, k Key, u Update) {
 	e.startWriteBack(en)
 }
 
-// skipsSuccess reports whether a success of the registration k would not be
-// stored now. That is so while reads wait for a slot during Close, if the
+// skipsSuccess reports whether a success of the registration k is left out of
+// the Store. That is so while reads wait for a slot during Close, if the
 // success would only renew the date in Health.Succeeded. The writes for a crowd
 // would delay those reads, and an alert is lost if its read comes too late.
 func (e *Engine) skipsSuccess(en *entry, k Key) bool {
