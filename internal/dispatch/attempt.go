@@ -44,13 +44,13 @@ type Attempt struct {
 	overtaken line.Signal
 	// expires is when the notification expires. Send sets it.
 	expires time.Time
-	// wasCutShort is set if the attempt was canceled when the Publisher
-	// returned.
+	// wasCutShort is set if the attempt had been canceled by the time that the
+	// Publisher returned.
 	wasCutShort bool
 
 	// Scheduler.mu guards the fields below.
 
-	takenAt    unixtime.Instant // the time that Take has got, or zero
+	takenAt    unixtime.Instant // the argument now of Take, or zero
 	isFirstTry bool
 	// again is set if the device must be queued with nextTicket afterwards.
 	again      bool
@@ -229,15 +229,18 @@ func (a *Attempt) abandon() {
 // An Ending describes the reply to an attempt.
 type Ending struct {
 	Result sendqueue.Result
-	// NoReply is set unless the service, or a server on the way, has replied.
+	// NoReply is set if neither the service nor a server on the way has replied
+	// to a publish. The Result can be Missing although such a server has.
 	NoReply bool
-	// IsPartial is set if the service has accepted a part of what has failed.
+	// IsPartial is set if a notification was sent in several parts, and the
+	// service has accepted only some of them.
 	IsPartial bool
 	// MayBeOutage is set unless a failure is evidently due to the device, the
 	// notification or this server.
 	MayBeOutage bool
-	// KeepFor, unless it is zero, is how long the Owner needs Report.Accepted
-	// after this failure.
+	// KeepFor is how long the Scheduler remembers the service after this
+	// failure, so that later Reports still have their field Accepted. If zero,
+	// the Scheduler chooses the time.
 	KeepFor time.Duration
 }
 

@@ -4,6 +4,11 @@
 // notification contains, or how it is sent. That is the business of its
 // [Owner].
 //
+// A publish is the request that asks a push service to wake a device. While it
+// waits for its reply, it has one of the service's slots. The Owner calls two
+// kinds of the embedding server's code, and both can be slow. Hooks complete or
+// veto a notification. The Publisher then sends it, and waits for the reply.
+//
 // # An example
 //
 // A push service has one slot. The notifications of Juliet and Romeo become due

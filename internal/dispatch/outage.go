@@ -8,8 +8,9 @@ import (
 	"github.com/xmpp-push/push/internal/unixtime"
 )
 
-// This file decides when the log warns that a push service fails for everybody,
-// for example because a key has expired. Single failures are no warnings.
+// This file decides when the Owner warns that a push service fails for
+// everybody, for example because a key has expired. Single failures cause no
+// warning.
 
 const (
 	// warnAfter is how long a service must fail before the first warning.

@@ -7,8 +7,10 @@ import (
 	"github.com/xmpp-push/push/internal/unixtime"
 )
 
-// This file receives the feedback of a Publisher, which is mostly about the
-// pings that follow publishes of Push 2.0.
+// This file receives the feedback of a Publisher, which is mostly about pings.
+// A service of Push 2.0 replies only with errors, so a lost publish looks like
+// a success. A ping therefore follows the publish, and its answer shows that
+// the publish has arrived.
 
 // RFC 6120 §8.2.3 demands an answer to a ping. But if a service gave none, each
 // of its notifications would be repeated until it expires.

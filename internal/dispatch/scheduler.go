@@ -182,10 +182,10 @@ func (s *Scheduler) startAttemptsAt(v *service, at, now time.Time) {
 // A Status describes the queue of a push service.
 type Status struct {
 	Service  string
-	InFlight int // the calls of the Publisher that do not hang
-	Waiting  int // the devices for which the Publisher has not been called yet
-	Broken   bool
-	Hanging  int
+	InFlight int  // the calls of the Publisher that do not hang
+	Waiting  int  // the devices for which the Publisher has not been called yet
+	Broken   bool // the service has stopped replying
+	Hanging  int  // the calls of the Publisher that have not returned in time
 }
 
 // Services returns the status of the push services that were used lately,
@@ -208,8 +208,9 @@ func (s *Scheduler) Services() []Status {
 	return list
 }
 
-// This part stops the work. The Owner calls the methods in their order, and can
-// wait between them.
+// This part stops the work. Its methods stand in the order of a gentle stop, in
+// which the Owner waits between them. A quick stop needs only CancelPublishes
+// and StopTimers.
 
 // EndPauses tries each broken service now, without waiting for the end of its
 // pause.
@@ -232,7 +233,8 @@ func (s *Scheduler) HasStoppedSending() bool { return s.sendCtx.Err() != nil }
 // flight.
 func (s *Scheduler) CancelPublishes() { s.cancelPublishes() }
 
-// StopTimers stops all timers. The context of New must have ended.
+// StopTimers stops the timers that could outlast the running Jobs, or abandon
+// one that hangs. The context of New must have ended.
 func (s *Scheduler) StopTimers() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

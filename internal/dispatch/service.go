@@ -19,7 +19,7 @@ type service struct {
 	timer    *time.Timer // calls startAttempts
 	timerAt  time.Time   // when timer fires, or zero
 
-	// accepted is when the latest successful attempt began, or zero.
+	// accepted is the latest Attempt.takenAt of a successful attempt, or zero.
 	accepted unixtime.Instant
 	// fullAt is when an attempt last ended while others waited for a slot.
 	fullAt unixtime.Instant
@@ -29,9 +29,10 @@ type service struct {
 	expectsPingsUntil unixtime.Instant
 	// keepUntil is the earliest time at which sweep can remove the service.
 	keepUntil unixtime.Instant
-	// failedDomains contains the domains whose latest publish has got no reply.
+	// failedDomains contains the accounts' domains whose latest publish has got
+	// no reply.
 	failedDomains map[string]bool
-	// outage decides when the log warns of failures.
+	// outage decides when the Owner warns of failures.
 	outage outageWarning
 }
 
@@ -77,8 +78,9 @@ func (s *Scheduler) sweep() {
 // its service is broken. Half of the calls' slots are left to new calls. s.mu
 // must be held.
 //
-// The pause can outlast a call, so a repeated call skips it. So does a domain
-// that has not failed, because only the other domains may be unable to connect.
+// The service's pause can outlast a phone call, so a repeated call skips it. So
+// does an account whose domain has not failed, because perhaps only the other
+// domains cannot connect to the service.
 func (s *Scheduler) skipsPause(v *service, r *Request) bool {
 	if !v.queue.Broken() || len(v.attempts) >= s.limits.Slots {
 		return false

@@ -1,6 +1,6 @@
-// Package feedback lets the library's Publishers tell the Dispatcher about a
-// publish before it ends. The way is the context of the publish, so it leads
-// through Publishers that wrap others.
+// Package feedback lets the library's Publishers tell package dispatch about a
+// publish before it ends. They find a Listener in the context of the publish,
+// so that also works through Publishers that wrap others.
 package feedback
 
 import "context"

@@ -14,15 +14,15 @@ import (
 //   - A notification can wait for its turn while half of Limits.Slots publishes
 //     await replies. A call's first try waits only at twice Slots.
 //   - A service that has not replied is paused for at most ten times
-//     Limits.ProbeEvery after the last missing reply. For up to 15 minutes, the
-//     Engine may then run only one publish and its hooks at a time.
+//     Limits.ProbeEvery after the last missing reply. For up to 15 minutes,
+//     only one publish and its hooks may then run at a time.
 //   - If a service ignores up to Slots devices, the first tries of the others
 //     wait at most two seconds.
 
 // A gate grants the slots of a push service, and is a circuit breaker. If the
 // service stops replying, it is broken, and the gate admits only the publishes
 // of two accounts at a time. When the service replies again, the limit starts
-// at one and doubles, so that pending publishes are not all sent at once.
+// at two and doubles, so that pending publishes are not all sent at once.
 type gate struct {
 	Limits
 	// inFlight is the number of publishes in flight.
@@ -90,9 +90,9 @@ func (g *gate) admit(now time.Time, uncounted int) (ok bool, retryAt time.Time) 
 	return true, time.Time{}
 }
 
-// admitCall is like admit, for a publish that announces a call. Calls have a
-// separate limit of the same size. They are also sent to a broken service,
-// because it may work again.
+// admitCall is like admit, for a publish that announces a call. Calls are
+// admitted until twice Slots publishes are in flight. They are also sent to a
+// broken service, because it may work again.
 func (g *gate) admitCall() bool {
 	if g.inFlight >= 2*g.Slots {
 		return false

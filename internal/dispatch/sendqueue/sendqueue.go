@@ -144,8 +144,8 @@ func (q *Queue) Broken() bool { return q.gate.isBroken() }
 func (q *Queue) EndPause() { q.gate.endPause() }
 
 // Next returns the notification to send now. It has a slot, so the caller must
-// pass it to End. If Next returns nil, call it again after Add and End, and at
-// the time retryAt unless that is zero.
+// pass it to End. If Next returns nil, call it again after Add, End, Lend,
+// SetReady and EndPause, and at the time retryAt unless that is zero.
 func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
 	if q.Waiting() == 0 && len(q.ready) == 0 {
 		q.window.noteWaiting(0)
@@ -377,8 +377,9 @@ const (
 // WasSent reports whether the publish may have reached the service.
 func (r Result) WasSent() bool { return r != Unsent && r != Unsendable }
 
-// End frees the slot of a publish, and passes its result to the gate and the
-// window. They do not learn the result of a publish that has lost its slot.
+// End frees the slot of a publish. It passes the result to the window and, if
+// the slot was the gate's, to the gate. Neither learns the result of a publish
+// that has lost its slot.
 func (q *Queue) End(p *Publish, r Result, now time.Time) {
 	if p.lent {
 		q.endLoan(p)
