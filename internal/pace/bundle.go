@@ -89,8 +89,8 @@ func (b Bundle[S, C]) Events() (events []uint64) {
 	return slices.Compact(events)
 }
 
-// EndedEvents is like Events, for stanzas that have left p. It omits the events
-// of which p still has a stanza.
+// EndedEvents is like Events, for stanzas that have left p. It omits an event
+// if p still has one of its stanzas.
 func (b Bundle[S, C]) EndedEvents(p *Pacer[S, C]) []uint64 {
 	var events []uint64
 	for i := range b.batches {
