@@ -25,7 +25,7 @@ var phones = flag.Int("phones", 20_000, "the number of phones in BenchmarkMillio
 // BenchmarkMillion puts many phones to sleep on one server with SQLite, and
 // writes to each of them. Then it restarts the server, and writes to each
 // again. It reports the time of each part, and the heap afterwards. A million
-// phones take about five minutes:
+// phones take about four minutes:
 //
 //	go test -run '^$' -bench Million -benchtime 1x -timeout 1h -phones 1000000
 func BenchmarkMillion(b *testing.B) {
