@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270105153910-2e35bdb7013a
+	github.com/xmpp-push/push v0.0.0-20270105174816-a27e9954ebdc
 )
 
 require (

@@ -9,8 +9,8 @@ require (
 	github.com/kkyr/fig v0.2.0
 	github.com/ortuman/jackal v0.64.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270105153910-2e35bdb7013a
-	github.com/xmpp-push/push/store/sql v0.0.0-20270105153910-2e35bdb7013a
+	github.com/xmpp-push/push v0.0.0-20270105174816-a27e9954ebdc
+	github.com/xmpp-push/push/store/sql v0.0.0-20270105174816-a27e9954ebdc
 	go.etcd.io/bbolt v1.3.5
 	golang.org/x/net v0.65.0
 	google.golang.org/grpc v1.38.0
