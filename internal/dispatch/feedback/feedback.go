@@ -3,7 +3,10 @@
 // so that also works through Publishers that wrap others.
 package feedback
 
-import "context"
+import (
+	"context"
+	"strings"
+)
 
 // A Listener follows one publish. Its methods do not block, and can be called
 // from any goroutine, even after the publish.
@@ -15,12 +18,23 @@ type Listener interface {
 	AnswersPings() bool
 	// Arrived says that the service has answered a ping that was sent after the
 	// publish. Stanzas keep their order (RFC 6120 §10.1), so the publish has
-	// arrived too. An error of the type wait does not show that, because a
-	// server sends it in place of a service that has just gone down.
+	// arrived too. A bounce does not show that; see MayBeBounce.
 	Arrived()
 	// Crowded says that the Publisher will soon refuse publishes, because too
 	// many of them are in flight.
 	Crowded()
+}
+
+// MayBeBounce reports whether a server may have sent the error reply to a ping
+// in place of the push service with the given JID.
+//
+// A server sends the type wait for a service that has just gone down. For a
+// client that is offline, it refuses the ping, but stores the publish (RFC 6121
+// §8.5.3.2). A client that knows no pings refuses them with the same condition
+// (XEP-0199 §4.4), so it counts as a service that ignores them.
+func MayBeBounce(service, errorType, condition string) bool {
+	isClient := strings.Contains(service, "/")
+	return errorType == "wait" || isClient && condition == "service-unavailable"
 }
 
 // Context is a context with a Listener. Unlike the result of context.WithValue,

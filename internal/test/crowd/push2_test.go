@@ -1,6 +1,7 @@
 package crowd
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,6 +86,52 @@ func TestPush2BouncedPing(t *testing.T) {
 		got := w.Tally(1, began)
 		assert.Zero(t, got.Silent+got.Twice)
 	})
+}
+
+// TestPush2ServiceIsClient checks which answers to a ping count if the service
+// has a full JID. Each phone must ring once.
+func TestPush2ServiceIsClient(t *testing.T) {
+	refusal := func(condition string) fault {
+		return fault{refusal: &push.ReplyError{Type: "cancel", Condition: condition}}
+	}
+	for name, c := range map[string]struct {
+		first, later fault // for the pings
+		linkDies     bool
+	}{
+		"it was offline, and ignores pings": {
+			first: refusal("service-unavailable"), later: fault{lost: true},
+		},
+		"it answers pings, and the link dies": {linkDies: true},
+		"it refuses pings, and the link dies": {
+			first: refusal("feature-not-implemented"), later: refusal("feature-not-implemented"),
+			linkDies: true,
+		},
+	} {
+		run(t, name, func(t *testing.T) {
+			second := time.Now().Add(5 * time.Hour)
+			w := &world{enable: func(phone int) string {
+				return strings.Replace(EnablePush2(phone), Service, "relay@"+Service+"/apns", 1)
+			}}
+			w.fault = func(phone int) fault {
+				switch {
+				case c.linkDies && time.Since(second).Abs() < 10*time.Second:
+					return fault{lost: true}
+				case phone >= 0:
+					return fault{}
+				case w.pings == 1:
+					return c.first
+				}
+				return c.later
+			}
+			w.start(t, 2)
+			began := w.Write(0, "chat", romeo, hello)
+			time.Sleep(time.Until(second))
+			w.Write(1, "chat", romeo, hello)
+			time.Sleep(time.Hour)
+			got := w.Tally(2, began)
+			assert.Zero(t, got.Silent+got.Twice)
+		})
+	}
 }
 
 // TestPush2PingsStop checks that the repeats end if a service stops answering
