@@ -3,13 +3,17 @@ package jetstream
 import (
 	"context"
 	"fmt"
+	"net"
+	"os"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/relay"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -90,4 +94,49 @@ func TestReplyArrivesOnAnotherNode(t *testing.T) {
 		assert.Equal(t, c.condition, got.Condition, c.name)
 		handle(t, n, disable(userAccount(i))) // ends the retries
 	}
+}
+
+// A stalledDialer connects once. Its next call hangs, as for a machine that is
+// off.
+type stalledDialer struct {
+	conn     net.Conn
+	stalled  chan struct{} // receives a value when a call hangs
+	released chan struct{} // ends the calls that hang
+}
+
+func (d *stalledDialer) Dial(network, address string) (conn net.Conn, err error) {
+	if d.conn == nil {
+		d.conn, err = net.Dial(network, address)
+		return d.conn, err
+	}
+	select {
+	case d.stalled <- struct{}{}:
+		<-d.released
+	case <-d.released:
+	}
+	return nil, os.ErrDeadlineExceeded
+}
+
+// A server passes replies on in the goroutine that reads a stream.
+func TestReplyDoesNotWaitForAReconnection(t *testing.T) {
+	testenv.Long(t)
+	// The test is not parallel, because it holds up the outbox.
+	d := &stalledDialer{stalled: make(chan struct{}), released: make(chan struct{})}
+	conn, err := nats.Connect(listeningNATS(t).URL(), nats.UserInfo("push", "s3cret"),
+		nats.SetCustomDialer(d), nats.Timeout(time.Minute))
+	require.NoError(t, err)
+	defer conn.Close()
+	defer close(d.released)
+	require.NoError(t, d.conn.Close())
+	next(t, d.stalled)
+
+	returned := make(chan struct{})
+	go func() {
+		defer close(returned)
+		for range 10 {
+			replyCarrier{conn: conn}.Carry("0102", relay.Reply{XML: make([]byte, maxOutbox/4)})
+		}
+	}()
+	next(t, returned)
+	assert.Less(t, outbox.bytes.Load(), int64(2*maxOutbox))
 }

@@ -10,8 +10,9 @@
 //	Receive(reply)         ◄──── Carrier ◄────
 //
 // The Exchange belongs to the process, because a node cannot find the Routers
-// that a server has wrapped in a Publisher of its own. It does nothing until a
-// node has added its Carrier.
+// that a server has wrapped in a Publisher of its own. A server can receive
+// replies while its node is still joining. So until a node has added its
+// Carrier, the Exchange keeps the latest replies for other processes.
 //
 // The Exchange trusts no reply. The Waiter checks the sender, as it does for a
 // reply that arrives directly.
@@ -47,6 +48,17 @@ type Reply struct {
 	XML []byte
 }
 
+// clone returns a Reply that shares no memory with the stanza of r.
+func (r Reply) clone() Reply {
+	r.From = strings.Clone(r.From)
+	r.ID = strings.Clone(r.ID)
+	r.XML = slices.Clone(r.XML)
+	if e := r.Error; e != nil {
+		r.Error = &Error{strings.Clone(e.Type), strings.Clone(e.Condition), strings.Clone(e.Text)}
+	}
+	return r
+}
+
 // Error has the fields of push.ReplyError.
 type Error struct{ Type, Condition, Text string }
 
@@ -56,8 +68,8 @@ type Waiter interface{ Receive(Reply) }
 // A Carrier connects an Exchange to those of the other nodes. Its type must be
 // comparable.
 type Carrier interface {
-	// Carry sends a reply to the Exchanges with a tag. It does not wait for
-	// them, and can lose the reply.
+	// Carry sends a reply to the Exchanges with a tag. It must not block, and
+	// can lose the reply.
 	Carry(tag string, r Reply)
 	// IsClosed reports whether Carry will never work again.
 	IsClosed() bool
@@ -74,6 +86,7 @@ type Exchange struct {
 	mu       sync.Mutex
 	carriers []Carrier         // replaced, and never changed
 	waiters  map[string]Waiter // by ID
+	early    []Reply           // wait for the first Carrier, oldest first
 }
 
 // New returns an Exchange with a random tag.
@@ -87,14 +100,20 @@ func New() *Exchange {
 // tag, each ignores the replies for the other.
 func (x *Exchange) Tag() string { return hex.EncodeToString(x.tag[:]) }
 
-// AddCarrier lets c carry replies until it is closed. The caller must pass the
-// replies for x.Tag to Receive.
+// AddCarrier lets c carry replies until it is closed, beginning with those that
+// have waited for a Carrier. The caller must pass the replies for x.Tag to
+// Receive.
 func (x *Exchange) AddCarrier(c Carrier) {
 	x.mu.Lock()
-	defer x.mu.Unlock()
 	isObsolete := func(old Carrier) bool { return old == c || old.IsClosed() }
 	x.carriers = append(slices.DeleteFunc(slices.Clone(x.carriers), isObsolete), c)
 	x.inCluster.Store(true)
+	early := x.early
+	x.early = nil
+	x.mu.Unlock()
+	for _, r := range early {
+		c.Carry(tagOf(r.ID), r)
+	}
 }
 
 // An ID is a UUID, as Push 2.0 requires. Its bytes are the tag, 74 random bits,
@@ -120,7 +139,7 @@ func (x *Exchange) NewID(plain func() string) string {
 }
 
 // Handles reports whether Pass would send a reply with the given ID.
-func (x *Exchange) Handles(id string) bool { return x.inCluster.Load() && tagOf(id) != "" }
+func (x *Exchange) Handles(id string) bool { return tagOf(id) != "" }
 
 // tagOf returns the tag in a result of NewID, or "" for any other ID.
 func tagOf(id string) string {
@@ -165,6 +184,12 @@ const (
 	maxText = 1024
 )
 
+// maxEarly limits Exchange.early, and maxEarlyXML the bytes of each Reply.XML.
+const (
+	maxEarly    = 1024
+	maxEarlyXML = 4096
+)
+
 // Pass sends a reply that nobody awaits here to the process that its ID names.
 // It ignores a reply with any other ID.
 func (x *Exchange) Pass(r Reply) {
@@ -180,6 +205,12 @@ func (x *Exchange) Pass(r Reply) {
 	}
 	x.mu.Lock()
 	carriers := x.carriers
+	if carriers == nil && len(r.XML) <= maxEarlyXML {
+		if len(x.early) == maxEarly {
+			x.early = x.early[1:]
+		}
+		x.early = append(x.early, r.clone())
+	}
 	x.mu.Unlock()
 	for _, c := range carriers {
 		c.Carry(tagOf(r.ID), r)

@@ -60,6 +60,28 @@ func TestOutsideCluster(t *testing.T) {
 	assert.Empty(t, x.waiters)
 }
 
+func TestRepliesWaitForTheFirstCarrier(t *testing.T) {
+	sender, _ := joined()
+	x := New()
+	for range maxEarly {
+		x.Pass(Reply{ID: sender.NewID(nil)})
+	}
+	id := sender.NewID(nil)
+	buffer := []byte("<iq/>")
+	x.Pass(Reply{ID: id, XML: buffer})
+	clear(buffer) // the server reads the next stanza
+	x.Pass(Reply{ID: id, XML: make([]byte, maxEarlyXML+1)})
+
+	first := new(recorder)
+	x.AddCarrier(first)
+	require.Len(t, first.replies, maxEarly)
+	assert.Equal(t, Reply{ID: id, XML: []byte("<iq/>")}, first.replies[maxEarly-1])
+	assert.Equal(t, sender.Tag(), first.tags[maxEarly-1])
+	second := new(recorder)
+	x.AddCarrier(second)
+	assert.Empty(t, second.replies)
+}
+
 func TestOtherStanzasStay(t *testing.T) {
 	x, carrier := joined()
 	for _, id := range []string{"", "1", strings.Repeat("-", idLength), uuid.New()} {
