@@ -24,6 +24,7 @@ const ordinaryNode = "cQ3x-Y_z:APA91b+/="
 var chosenNodes = []string{
 	ordinaryNode, "", "=1+1", "+1", "-1", "@SUM(A1)", "＝1", " =1", "'=1", `"=1"`, "a;=3+4;b",
 	"a,=1", "a|=1", "a =1", "a\t=1", "a\n=1", "a\r=1", "a ", "~41", "hex:41", "NULL", `\N`, "1E+5",
+	"007", "12345678901234500000",
 }
 
 // Each user has the same secret, and one of the nodes.
@@ -42,6 +43,7 @@ func (m *move) checkChosenValues() {
 	require.NoError(m.t, err)
 	assert.NotRegexp(m.t, `(^|[\s,;|])["']*[=＝+@-]`, string(data))
 	assert.Contains(m.t, string(data), ordinaryNode)
+	assert.NotRegexp(m.t, `,"?(007|12345678901234500000)`, string(data))
 	all, err := readRegistrations(data)
 	require.NoError(m.t, err)
 	want, got := make(map[string]string), make(map[string]string)

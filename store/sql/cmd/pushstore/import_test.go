@@ -607,3 +607,38 @@ func TestImportSnikketListAgain(t *testing.T) {
 	must(t, "import", "-write", file)
 	assert.Contains(t, must(t, "import", file), "3 already stored")
 }
+
+// TestImportOfChangedNode checks what a spreadsheet or a script can have done to
+// an export.
+func TestImportOfChangedNode(t *testing.T) {
+	const plain, marked = "node", "node;pushstore_format"
+	for _, c := range []struct{ columns, values, node, cause string }{
+		{columns: plain, values: "~2B6162", cause: "pushstore_format is missing"},
+		{columns: plain, values: `"~303037"`, cause: "pushstore_format is missing"},
+		{columns: "node;resource", values: "n;~3d31", cause: "pushstore_format is missing"},
+		{columns: plain, values: "~6162", node: "~6162"},
+		{columns: marked, values: "~2B6162;", node: "~2B6162"},
+		{columns: marked, values: "~2B6162;2.0", node: "+ab"},
+		{columns: marked, values: "~2B6162;2,00", node: "+ab"},
+		{columns: marked, values: "n;3", cause: "newer pushstore"},
+		{columns: marked, values: "n;two", cause: "must be 2"},
+		{columns: plain, values: "12345678901234500000", cause: "spreadsheet"},
+		{columns: marked, values: "12345678901234500000;2", cause: "spreadsheet"},
+		{columns: plain, values: "1.23457e+19", cause: "spreadsheet"},
+		{columns: plain, values: "1,23457E19", cause: "spreadsheet"},
+		{columns: plain, values: "12,345,678,901,234,500,000", cause: "spreadsheet"},
+		{columns: plain, values: "1234567.0", cause: "spreadsheet"},
+		{columns: plain, values: `"12345678901234500000"`, node: "12345678901234500000"},
+		{columns: plain, values: "12345678901234567891", node: "12345678901234567891"},
+		{columns: plain, values: "123456789012000", node: "123456789012000"},
+		{columns: plain, values: "1e5", node: "1e5"},
+	} {
+		rs, err := readRegistrations([]byte("account;service;" + c.columns + "\na@b;c;" + c.values))
+		if c.cause != "" {
+			assert.ErrorContains(t, err, c.cause, c.values)
+			continue
+		}
+		require.NoError(t, err, c.values)
+		assert.Contains(t, rs, device{"a@b", push.Key{Service: "c", Node: c.node}}, c.values)
+	}
+}

@@ -42,9 +42,11 @@ row({push_session, {User, Host}, {Mega, Seconds, _}, Service, Node, Form}) ->
 
 %% This returns a value as it is, or in hex if it is risky. A value is risky if a
 %% formula could begin at its start or after any separator, or if the import
-%% could take it for a rounded number, or lose one of its characters.
+%% could take it for a rounded number, or lose one of its characters. So is a
+%% number that a spreadsheet would round, or whose leading zero it would drop.
 encode(Value) ->
-    case re:run([",", Value], "[ ,;|][^A-Za-z0-9<]|[\\x01-\\x1f]|E\\+| $") of
+    Risky = "[ ,;|][^A-Za-z0-9<]|[\\x01-\\x1f]|E\\+| $|^,(0[0-9]+|[0-9]{12,})$",
+    case re:run([",", Value], Risky) of
         nomatch -> Value;
         _ -> [$~ | [io_lib:format("~2.16.0B", [B]) || <<B>> <= iolist_to_binary(Value)]]
     end.

@@ -49,10 +49,12 @@ end
 
 -- encode returns a value as it is, or in hex if it is risky. A value is risky if
 -- a formula could begin at its start or after any separator, or if the import
--- could take it for a rounded number, or lose one of its characters.
+-- could take it for a rounded number, or lose one of its characters. So is a
+-- number that a spreadsheet would round, or whose leading zero it would drop.
 local function encode(value)
 	local isRisky = ("," .. value):find("[ ,;|][^A-Za-z0-9<]") or value:find("%c")
-		or value:find("E%+") or value:find(" $");
+		or value:find("E%+") or value:find(" $")
+		or value:find("^%d+$") and (#value >= 12 or value:find("^0%d"));
 	if not isRisky then
 		return value;
 	end
