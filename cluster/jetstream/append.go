@@ -58,9 +58,11 @@ const (
 	// previous group has not been answered.
 	maxGroupDelay = 50 * time.Millisecond
 	// maxInFlight limits the appends in flight. At the limit, further events
-	// wait and share the next append of their partition. With a higher limit,
-	// appends would time out on a busy machine and have to be repeated.
-	maxInFlight = 12
+	// wait and share the next append of their partition. A group waits for
+	// the same syncs of the disks whatever its size, so the limit lets one group
+	// serve all partitions. With a higher limit, appends would time out on a
+	// busy machine and have to be repeated.
+	maxInFlight = 64
 )
 
 func (d *appender) init(n *Node) {

@@ -23,8 +23,7 @@ type taker interface {
 	Handle(ctx context.Context, ev push.Event) (push.Decision, error)
 }
 
-var synced = flag.Bool("sync", false,
-	"in benchmarks, servers sync each append to disk before they acknowledge it")
+var syncEvery = flag.Duration("sync-every", 0, "embedded.Config.SyncEvery in benchmarks")
 
 // benchCluster starts servers and nodes in this process.
 func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*Node {
@@ -55,9 +54,7 @@ func benchCluster(b *testing.B, servers int, wait bool, host push.Config) []*Nod
 	var wg sync.WaitGroup
 	for i := range servers {
 		wg.Go(func() {
-			cfg := embedded.Config{
-				Dir: b.TempDir(), Node: fmt.Sprint("n", i), Sync: *synced, SyncEvery: time.Second,
-			}
+			cfg := embedded.Config{Dir: b.TempDir(), Node: fmt.Sprint("n", i), SyncEvery: *syncEvery}
 			if servers > 1 {
 				cfg.Cluster, cfg.Routes, cfg.Secret = addrs[i], addrs, "s3cret"
 			}

@@ -13,7 +13,6 @@ import (
 	"net"
 	"net/url"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -22,7 +21,6 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
-	"github.com/xmpp-push/push/internal/filelock"
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
@@ -37,10 +35,12 @@ type Config struct {
 	// Dir instead.
 	//
 	// If Cluster is set, Start refuses a directory with streams that a single
-	// server has used. The error says what to do.
+	// server has used, or that belongs to another Node. The error says what to
+	// do.
 	Dir string
 	// Node is the server's name, which must be unique in the cluster. It is
-	// required if Cluster is set. Otherwise the default is "push".
+	// required if Cluster is set, and must never change, even for an empty Dir.
+	// Otherwise the default is "push".
 	Node string
 	// Listen is the address for NATS clients, "host:port". With port 0, a free
 	// port is used. Clients log in as user "push" with Secret as the password.
@@ -56,20 +56,17 @@ type Config struct {
 	// the same on all servers. It is sent unencrypted, so the network must be
 	// trusted or use a tunnel. Required with Cluster or Listen.
 	Secret string
-	// If Sync is set, the server writes data to disk before it acknowledges the
-	// data. Then a power failure loses nothing, but each append takes as long
-	// as the disk needs.
+	// SyncEvery is the pause between two writes of acknowledged data to disk.
+	// If zero, the server writes data to disk before it acknowledges the data,
+	// so that a power failure loses nothing. A pause of less than 100
+	// milliseconds counts as zero, and a negative one is an error. The end of
+	// the process never loses data.
 	//
-	// A single server has the only copy of the data. So Sync is also in effect
-	// for a single server without SyncEvery. In a cluster, the other servers
-	// have copies. Set Sync if all servers can lose power at the same time.
-	Sync bool
-	// SyncEvery is the pause between two writes of acknowledged data to disk if
-	// Sync is not set. A power failure of all servers can lose the data of that
-	// time and of the writes around it. A cluster can lose as much again just
-	// after its restart. In a cluster, the default is 1 second. A pause of less
-	// than 100 milliseconds counts as Sync, and a negative one is an error. The
-	// end of the process never loses data.
+	// With a pause, appends do not wait for a disk. But a power failure of all
+	// servers loses the data of about two pauses, so confirmed phones can stay
+	// silent, and removed ones can return. The copies of a stream can then
+	// disagree. NATS can need three minutes to repair that, and can lose as much
+	// again just after the restart.
 	SyncEvery time.Duration
 	// MaxBytes limits the size of the data. If zero, the limit depends on the
 	// free space on the disk.
@@ -120,8 +117,7 @@ func Start(cfg Config) (*Server, error) {
 func start(cfg Config) (*Server, error) {
 	// NATS starts the timer for this pause without its lock, so a timer that
 	// fires at once causes a data race (setSyncTimer in server/filestore.go).
-	if cfg.SyncEvery > 0 && cfg.SyncEvery < 100*time.Millisecond {
-		cfg.Sync = true
+	if cfg.SyncEvery < 100*time.Millisecond {
 		cfg.SyncEvery = 0
 	}
 	cfg.MaxBytes = min(cfg.MaxBytes, 1<<50) // more than any disk; multiples of it do not overflow
@@ -139,62 +135,9 @@ func start(cfg Config) (*Server, error) {
 		_ = lock.Close()
 		return nil, err
 	}
-	// Errors are ignored, because a full disk must not prevent the start. The
-	// write also fails in a directory that was never in a cluster, which needs
-	// no mark.
-	if cfg.Cluster == "" {
-		_ = os.WriteFile(filepath.Join(cfg.Dir, aloneMark), nil, 0o600)
-	} else {
-		_ = os.Remove(filepath.Join(cfg.Dir, aloneMark))
-	}
+	cfg.markDir()
 	e.lock = lock
 	return e, nil
-}
-
-// lockDir locks a directory. Two servers that write the same files would
-// destroy them.
-func lockDir(dir string, until time.Time) (*os.File, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("embedded: Config.Dir: %w", err)
-	}
-	f, err := os.OpenFile(filepath.Join(dir, "push.lock"), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("embedded: Config.Dir: %w", err)
-	}
-	for {
-		ok, err := filelock.Try(f)
-		switch {
-		case err != nil:
-			_ = f.Close()
-			return nil, fmt.Errorf("embedded: Config.Dir: %w", err)
-		case ok:
-			return f, nil
-		case time.Now().After(until):
-			_ = f.Close()
-			return nil, fmt.Errorf("embedded: Config.Dir %q is in use by another server; "+
-				"stop that server, or use another directory", dir)
-		}
-		time.Sleep(20 * time.Millisecond) // the other server may be closing
-	}
-}
-
-// aloneMark is the file that a single server leaves in the directory of a
-// cluster. Such a start is allowed, so that the last disk can be rescued.
-const aloneMark = "jetstream/$SYS/push.single"
-
-// hasRunAlone reports whether dir has streams that a single server has used. A
-// cluster deletes streams that it does not know (checkForOrphans in
-// server/jetstream_cluster.go). If it knows a stream, it does not notice that
-// this copy has changed.
-func hasRunAlone(dir string) bool {
-	exists := func(path string) bool {
-		_, err := os.Stat(filepath.Join(dir, path))
-		return !errors.Is(err, os.ErrNotExist)
-	}
-	// NATS itself reports a directory that is unreadable.
-	streams, _ := os.ReadDir(filepath.Join(dir, "jetstream/$G/streams"))
-	wasInCluster := exists("jetstream/$SYS/_js_") // see setupMetaGroup in that file
-	return len(streams) > 0 && (!wasInCluster || exists(aloneMark))
 }
 
 // options validates cfg and returns the options for NATS.
@@ -208,7 +151,6 @@ func (cfg Config) options() (*server.Options, error) {
 		return nil, errors.New("embedded: Config.Secret is empty; " +
 			"anybody who reaches the port could read and change all data")
 	}
-	syncsByDefault := cfg.Cluster == "" && cfg.SyncEvery == 0
 	o := &server.Options{
 		ServerName:            cmp.Or(cfg.Node, "push"),
 		DontListen:            !listens,
@@ -223,7 +165,7 @@ func (cfg Config) options() (*server.Options, error) {
 		JetStreamMaxStore:  cfg.maxStore(),
 		JetStreamMaxMemory: 64 << 20,
 		StoreDir:           cfg.Dir,
-		SyncAlways:         cfg.Sync || syncsByDefault,
+		SyncAlways:         cfg.SyncEvery == 0,
 		SyncInterval:       cmp.Or(cfg.SyncEvery, time.Second),
 	}
 	listen := cfg.Listen
@@ -303,10 +245,8 @@ func (cfg Config) copies() int64 {
 
 // run starts the server and connects to it.
 func run(cfg Config, o *server.Options, until time.Time) (*Server, error) {
-	if cfg.Cluster != "" && hasRunAlone(cfg.Dir) {
-		return nil, fmt.Errorf("embedded: Config.Dir %q was used by a single server, "+
-			"and a cluster would lose registrations; restore a backup into empty folders, "+
-			`as "More or fewer servers" in docs/cluster.md describes`, cfg.Dir)
+	if err := cfg.checkDir(); err != nil {
+		return nil, err
 	}
 	s, err := server.NewServer(o)
 	if err != nil {

@@ -139,6 +139,27 @@ func TestClusterRefusesDirectoryOfSingleServer(t *testing.T) {
 	}
 }
 
+// A container keeps its volume, and gets a new host name.
+func TestClusterRefusesAnotherName(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	startAs := func(name string) error {
+		s, err := Start(Config{
+			Dir: dir, Node: name, Secret: "s", SyncEvery: time.Hour,
+			Cluster: "127.0.0.1:0", Routes: []string{freeport.Addr().String()},
+		})
+		s.Close()
+		return err
+	}
+	require.NoError(t, startAs("3f2a"))
+	require.ErrorContains(t, startAs("9c41"), "3f2a")
+
+	rescue, err := Start(Config{Dir: dir})
+	require.NoError(t, err, "a single server needs no name")
+	rescue.Close()
+	require.NoError(t, startAs("3f2a"))
+}
+
 func TestFailedStartLeavesNoMark(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -42,7 +42,6 @@ func TestConfig(t *testing.T) {
 		"Cluster":   {Works: []any{""}}, // see TestStartRefuses
 		"Routes":    {Refused: []any{[]string{"127.0.0.1:6333"}}},
 		"Secret":    {Works: []any{"", "a b", `"$%:@/ü`}},
-		"Sync":      {Works: []any{true}},
 		"SyncEvery": {Refused: []any{-1, configtest.Least}},
 		"MaxBytes":  {},
 		"Wait":      {},

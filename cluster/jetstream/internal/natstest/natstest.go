@@ -4,7 +4,6 @@ package natstest
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -61,19 +60,29 @@ func Start(t *testing.T, change func(*server.Options)) *server.Server {
 // login counts as this user. The changes are pairs of an old and a new text.
 func Permit(t *testing.T, o *server.Options, readme string, changes ...string) {
 	t.Helper()
-	page, err := os.ReadFile(readme)
+	text, err := Configuration(readme)
 	require.NoError(t, err)
-	_, text, found := strings.Cut(string(page), "```\nauthorization {")
-	require.True(t, found)
-	text, _, _ = strings.Cut(text, "```")
 	for i := 0; i < len(changes); i += 2 {
 		require.Contains(t, text, changes[i])
 		text = strings.ReplaceAll(text, changes[i], changes[i+1])
 	}
-	file := filepath.Join(t.TempDir(), "nats.conf")
-	require.NoError(t, os.WriteFile(file, []byte("authorization {"+text), 0o600))
-	require.NoError(t, o.ProcessConfigFile(file))
+	require.NoError(t, o.ProcessConfigString(text))
 	o.NoAuthUser = "push"
+	o.SyncAlways = false // no power failure is tested
+}
+
+// Configuration returns the block for a NATS server in the file readme.
+func Configuration(readme string) (string, error) {
+	page, err := os.ReadFile(readme)
+	if err != nil {
+		return "", err
+	}
+	for block := range strings.SplitSeq(string(page), "```") {
+		if strings.Contains(block, "\nauthorization {") {
+			return block, nil
+		}
+	}
+	return "", fmt.Errorf("natstest: %s has no configuration for NATS", readme)
 }
 
 // FailOnRefusal fails the test at its end if s has refused a subject. It
