@@ -23,6 +23,9 @@ func TestCrowdTimes(t *testing.T) {
 	})
 }
 
+// TestStreamTimes is like the test of the same name in package crowd.
+func TestStreamTimes(t *testing.T) { crowds.MeasureStreams(t, viaLink, crowds.Enable) }
+
 // viaLink is a crowd.Setup.
 func viaLink(t *testing.T, p *crowds.Phones, trip time.Duration) *pushhost.Host {
 	w := newWorld(t)

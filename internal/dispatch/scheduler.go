@@ -57,6 +57,7 @@ type Scheduler struct {
 	mu       sync.Mutex
 	services namemap.Map[*service] // by name
 	sweeper  *time.Timer           // calls sweep
+	share    float64               // the argument of SetShare
 	// canceled counts the publishes that have returned without a reply since
 	// the end of replyCtx.
 	canceled int
@@ -67,7 +68,7 @@ type Scheduler struct {
 // each Job that runs and does not hang. After the end of ctx, the Owner must
 // call StopTimers.
 func New(ctx context.Context, o Owner, l sendqueue.Limits, ops *hostcall.Operations) *Scheduler {
-	s := &Scheduler{owner: o, limits: l, ops: ops, ctx: ctx}
+	s := &Scheduler{owner: o, limits: l, ops: ops, ctx: ctx, share: 1}
 	s.replyCtx, s.cancelPublishes = context.WithCancel(ctx)
 	s.sendCtx, s.stopSending = context.WithCancel(s.replyCtx)
 	return s
@@ -128,6 +129,17 @@ func (s *Scheduler) Remove(service string, d sendqueue.Device) {
 	v.queue.Remove(d)
 	if current := v.attempts[d]; current != nil {
 		current.again = false
+	}
+}
+
+// SetShare says which part of each push service's publishes go through s, from
+// 0 to 1. A node of a cluster calls it when that part changes.
+func (s *Scheduler) SetShare(share float64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.share = share
+	for _, v := range s.services.All() {
+		v.queue.SetShare(share)
 	}
 }
 

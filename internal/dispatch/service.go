@@ -51,6 +51,7 @@ func (s *Scheduler) ensureService(name string) *service {
 		attempts:      make(map[sendqueue.Device]*Attempt),
 		failedDomains: make(map[string]bool),
 	}
+	v.queue.SetShare(s.share)
 	s.services.Set(name, v)
 	if s.services.Len() == 1 && s.ctx.Err() == nil {
 		deadline.SetTimer(&s.sweeper, forgetAfter, s.sweep)

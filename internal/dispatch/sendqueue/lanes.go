@@ -1,13 +1,10 @@
 package sendqueue
 
-import (
-	"hash/fnv"
-	"slices"
-)
+import "hash/fnv"
 
-// This file keeps the waiting notifications in the order of their turns.
+// This file keeps the waiting notifications in their lanes.
 
-// A Lane contains one kind of notification. Lower lanes go first.
+// A Lane contains one kind of notification. Lower lanes usually go first.
 type Lane uint8
 
 const (
@@ -68,80 +65,33 @@ type Ticket struct {
 	IsSilent bool
 }
 
+// isForWindow reports whether the notification can use a slot of the window. A
+// silent publish cannot, because nothing shows how long it waits in the
+// service.
+func (t Ticket) isForWindow() bool { return t.Lane.isFirstTry() && !t.IsSilent }
+
 // crowdSize is the number of waiting notifications with the same Senders, after
 // which further ones are a crowd.
 const crowdSize = 16
 
-// A place is a lane, or the part of a lane for crowds.
-type place struct {
-	lane    Lane
-	inCrowd bool
-}
+// placeLists has a list for each place, oldest first.
+type placeLists struct{ singles, crowds [numLanes]list }
 
-// places contains all places. Earlier ones go first.
-var places = [...]place{
-	{Call, false},
-	{Known, false}, {Further, false}, {New, false}, {Retry, false}, {Ignored, false},
-	{Known, true}, {Further, true}, {New, true}, {Retry, true}, {Ignored, true},
-}
-
-// isBefore reports whether p goes before other.
-func (p place) isBefore(other place) bool {
-	return slices.Index(places[:], p) < slices.Index(places[:], other)
-}
-
-// A crowd must not wait for as long as other notifications fill all slots. When
-// maxPassed of them have passed it in a row, only passedPerTurn further ones do
-// so before each of its turns.
-const (
-	maxPassed     = 64
-	passedPerTurn = 3
-)
-
-// lanes contains the notifications that wait. The zero value is empty.
-type lanes struct {
-	singles  [numLanes]list // each oldest first
-	crowds   [numLanes]list // the same for crowds
-	byDevice map[Device]*Publish
-	counts   map[Senders]int
-	added    uint64 // the number of notifications so far
-	removed  int    // since the maps were made
-	// passed counts the notifications that have passed the crowd of each lane.
-	passed [numLanes]int
-}
-
-// inTurn returns the place that now has the turn of p. That is p, unless the
-// crowd of its lane has been passed too often. The lane's places then swap.
-func (l *lanes) inTurn(p place) place {
-	if l.passed[p.lane] >= maxPassed && l.crowds[p.lane].first != nil {
-		p.inCrowd = !p.inCrowd
-	}
-	return p
-}
-
-// countTurn records that a place has had a turn. It has only passed the crowds
-// that would go first if they were none.
-func (l *lanes) countTurn(p place) {
-	switch {
-	case !p.inCrowd:
-		for lane := Known; lane <= p.lane; lane++ {
-			if lane.isFirstTry() && l.crowds[lane].first != nil {
-				l.passed[lane]++
-			}
-		}
-	case l.passed[p.lane] >= maxPassed:
-		l.passed[p.lane] = maxPassed - passedPerTurn
-	default:
-		l.passed[p.lane] = 0
-	}
-}
-
-// at returns the notifications that wait at a place.
-func (l *lanes) at(p place) *list {
+// at returns the list of a place.
+func (l *placeLists) at(p place) *list {
 	if p.inCrowd {
 		return &l.crowds[p.lane]
 	}
 	return &l.singles[p.lane]
+}
+
+// lanes contains the notifications that wait. The zero value is empty.
+type lanes struct {
+	placeLists
+	byDevice map[Device]*Publish
+	counts   map[Senders]int
+	added    uint64 // the number of notifications so far
+	removed  int    // since the maps were made
 }
 
 // hasCrowd reports whether a crowd waits for its first tries.
@@ -169,13 +119,14 @@ func (l *lanes) add(d Device, t Ticket, hadTurn bool) {
 		l.byDevice = make(map[Device]*Publish)
 		l.counts = make(map[Senders]int)
 	}
-	l.added++
-	p := &Publish{Device: d, Ticket: t, inCrowd: inCrowd, number: l.added}
+	p := &Publish{Device: d, Ticket: t, inCrowd: inCrowd}
 	l.byDevice[d] = p
 	l.counts[t.Senders]++
 	if hadTurn {
 		l.at(at).pushFront(p)
 	} else {
+		l.added++
+		p.number = l.added
 		l.at(at).pushBack(p)
 	}
 }
@@ -191,7 +142,7 @@ func (l *lanes) remove(p *Publish) {
 	}
 	l.removed++
 	if len(l.byDevice) == 0 && l.removed > 1000 { // a burst must not keep its memory
-		*l = lanes{}
+		*l = lanes{added: l.added}
 	}
 }
 

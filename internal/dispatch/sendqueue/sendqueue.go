@@ -17,8 +17,11 @@
 // code. It then lends its slot, and gets the next free one when it is ready.
 //
 // One line of a large room causes a crowd of notifications. They wait behind
-// all others, unless those never end (lanes.go). While the service keeps up, a
-// window adds slots for first tries (window.go). The gate knows nothing of
+// all others. But in an overload, each lane and each crowd has its turns
+// (turns.go).
+//
+// While the service keeps up, a window adds slots for the first tries of a
+// crowd (window.go) or of a steady stream (load.go). The gate knows nothing of
 // those. So calls and the tests of a silent service have room, however many
 // publishes were in flight when it fell silent. Publishes of Push 2.0 have no
 // replies that could guide a window, so they get only the gate's slots
@@ -26,7 +29,7 @@
 package sendqueue
 
 import (
-	"slices"
+	"cmp"
 	"time"
 
 	"github.com/xmpp-push/push/internal/deadline"
@@ -60,11 +63,12 @@ type Publish struct {
 	Ticket
 
 	prev, next *Publish  // its neighbours in its list
-	number     uint64    // is higher for a later notification
+	number     uint64    // is higher for a later one, and zero if it had its turn
 	began      time.Time // when it got its slot
 	slot       slot
 	inCrowd    bool
 	lent       bool // it has lent its slot, and has not got another one
+	isReady    bool // it is in Queue.ready
 	isExtra    bool // takeExtra has returned it
 }
 
@@ -88,12 +92,14 @@ type Queue struct {
 	gate    gate
 	window  window
 
-	waiting lanes
-	sent    list          // the publishes with a slot of the gate, oldest first
-	used    [numLanes]int // the number of these publishes, by lane
-	beyond  list          // the publishes with a slot of the window, oldest first
-	lent    int           // the number of publishes that have lent their slot
-	ready   []*Publish    // those that need a slot again, oldest first
+	waiting  lanes
+	turns    turns
+	sent     list          // the publishes with a slot of the gate, oldest first
+	used     [numLanes]int // the number of these publishes, by lane
+	beyond   list          // the publishes with a slot of the window, oldest first
+	lent     int           // the number of publishes that have lent their slot
+	ready    placeLists    // those that need a slot again
+	numReady int           // the number of publishes in ready
 
 	// answered is set if the service has ever answered.
 	answered bool
@@ -115,14 +121,25 @@ func NewQueue(l Limits) *Queue {
 		adapts:  l.Adapts,
 		maxLent: l.MaxLent,
 		gate:    newGate(l),
-		window:  window{base: l.Slots},
+		window:  window{base: l.Slots, share: 1},
 	}
 }
 
 // Add adds the notification of a device at the end of its place, or at the
 // front if it has already had its turn. If the device still waits, it can only
 // move to an earlier place.
-func (q *Queue) Add(d Device, t Ticket, hadTurn bool) { q.waiting.add(d, t, hadTurn) }
+func (q *Queue) Add(d Device, t Ticket, hadTurn bool) {
+	before := q.Waiting()
+	q.waiting.add(d, t, hadTurn)
+	if q.Waiting() > before && !hadTurn && t.isForWindow() {
+		q.window.load.count()
+	}
+}
+
+// SetShare says which part of the service's publishes go through q, from 0 to
+// 1. The others belong to further nodes of a cluster. All publishes wait in the
+// same service, so q gets only that part of a single server's window.
+func (q *Queue) SetShare(share float64) { q.window.share = share }
 
 // Remove removes the notification of a device, if one waits.
 func (q *Queue) Remove(d Device) {
@@ -147,14 +164,13 @@ func (q *Queue) EndPause() { q.gate.endPause() }
 // pass it to End. If Next returns nil, call it again after Add, End, Lend,
 // SetReady and EndPause, and at the time retryAt unless that is zero.
 func (q *Queue) Next(now time.Time) (p *Publish, retryAt time.Time) {
-	if q.Waiting() == 0 && len(q.ready) == 0 {
+	if q.Waiting() == 0 && q.numReady == 0 {
 		q.window.noteWaiting(0)
 		return nil, time.Time{}
 	}
 	q.window.expire(now)
 	needWindow := 0
-	for _, at := range &places {
-		at = q.waiting.inTurn(at)
+	for _, at := range q.order() {
 		p = q.first(at)
 		if p == nil {
 			continue
@@ -196,10 +212,9 @@ func (q *Queue) findSlot(p *Publish, now time.Time) (_ slot, retryAt time.Time) 
 	return noSlot, retryAt
 }
 
-// mayUseWindow reports whether p may get a slot of the window. A silent publish
-// may not, because nothing shows how long it waits in the service.
+// mayUseWindow reports whether p may get a slot of the window.
 func (q *Queue) mayUseWindow(p *Publish) bool {
-	return q.adapts && p.Lane.isFirstTry() && !p.IsSilent && q.gate.isWell()
+	return q.adapts && p.isForWindow() && q.gate.isWell()
 }
 
 // Narrow takes a slot from the window, because the Publisher runs out of room.
@@ -207,10 +222,8 @@ func (q *Queue) Narrow() { q.window.narrow() }
 
 // first returns the publish that gets the next slot of a place, or nil.
 func (q *Queue) first(at place) *Publish {
-	for _, p := range q.ready {
-		if p.place() == at {
-			return p
-		}
+	if p := q.ready.at(at).first; p != nil {
+		return p
 	}
 	if p := q.waiting.at(at).first; p != nil && (at.lane == Call || q.mayBegin()) {
 		return p
@@ -220,10 +233,8 @@ func (q *Queue) first(at place) *Publish {
 
 // newest returns the publish of a lane that takeExtra prefers, or nil.
 func (q *Queue) newest(lane Lane) *Publish {
-	for _, p := range q.ready {
-		if p.Lane == lane {
-			return p
-		}
+	if p := cmp.Or(q.ready.singles[lane].first, q.ready.crowds[lane].first); p != nil {
+		return p
 	}
 	if !q.mayBegin() {
 		return nil
@@ -232,7 +243,7 @@ func (q *Queue) newest(lane Lane) *Publish {
 }
 
 // mayBegin reports whether maxLent lets further publishes begin.
-func (q *Queue) mayBegin() bool { return q.lent-len(q.ready) <= q.maxLent }
+func (q *Queue) mayBegin() bool { return q.lent-q.numReady <= q.maxLent }
 
 // Lend frees the slot of a publish that is not ready to be sent. A publish
 // keeps its slot if it tests a broken service, or if takeExtra has returned it.
@@ -250,9 +261,14 @@ func (q *Queue) SetReady(p *Publish, isReady bool) (hasSlot bool) {
 	if !p.lent {
 		return true
 	}
-	q.ready = slices.DeleteFunc(q.ready, func(o *Publish) bool { return o == p })
+	if p.isReady {
+		q.ready.at(p.place()).remove(p)
+		q.numReady--
+	}
+	p.isReady = isReady
 	if isReady {
-		q.ready = append(q.ready, p)
+		q.ready.at(p.place()).pushBack(p)
+		q.numReady++
 	}
 	return false
 }
@@ -291,11 +307,17 @@ func (q *Queue) uncounted(lane Lane) int {
 	return 0
 }
 
-// isStarved reports whether a lane of retries may take any free slot. A crowd
-// or a lively room leaves too few of them free for as long as it lasts. Such a
-// lane then gets a sixteenth of the slots.
+// isStarved reports whether a lane of retries may take any free slot. A crowd,
+// a lively room or a stream leaves too few of them free for as long as it
+// lasts. Such a lane then gets a sixteenth of the slots. It gets a quarter if
+// the window carries a stream, which has more failures, and needs the gate's
+// slots less.
 func (q *Queue) isStarved(lane Lane) bool {
-	return q.used[lane] < q.slots/16 && (q.waiting.hasCrowd() || q.waiting.has(Further))
+	if q.window.carriesStream() {
+		return q.used[lane] < q.slots/4
+	}
+	isBusy := q.waiting.hasCrowd() || q.waiting.has(Further) || q.window.load.rate > 0
+	return isBusy && q.used[lane] < q.slots/16
 }
 
 // takeExtra returns the newest first try, although it has got no slot. It does
@@ -348,7 +370,7 @@ func (q *Queue) take(p *Publish, s slot, now time.Time) *Publish {
 	if p.lent {
 		q.endLoan(p)
 	} else {
-		q.waiting.countTurn(p.place())
+		q.countTurn(p)
 		q.waiting.remove(p)
 	}
 	p.began = now
@@ -391,6 +413,9 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) {
 		return
 	}
 	q.tellWindow(p, r, now)
+	if q.gate.isBroken() {
+		q.window.close(now)
+	}
 	took := now.Sub(p.began)
 	switch r {
 	case Accepted, Rejected, Refused:

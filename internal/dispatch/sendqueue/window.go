@@ -6,7 +6,8 @@ import "time"
 
 // A window counts the slots that a Queue has beyond those of its gate. Each
 // publish in flight can ring twice if its reply gets lost, and delays a call if
-// the service slows down. So the window is no wider than the crowd needs.
+// the service slows down. So the window is no wider than a crowd or a steady
+// stream needs.
 //
 // The window changes in rounds. A round has one result for each slot, and so
 // lasts one round trip. If notifications still wait at its end, the slots
@@ -19,18 +20,25 @@ import "time"
 // Each failure takes a slot away at once. If more than one result in 32 shows
 // an overload, the slots shrink by a quarter, and grow only slowly for the rest
 // of the crowd.
+//
+// A crowd gets at most 512 or 1,024 slots. A stream gets those that it keeps
+// busy, and up to as many again while it has a backlog. If that is more than a
+// crowd would get, each late reply takes a slot away at once.
 type window struct {
-	base  int // the slots of the gate
-	extra int // the slots beyond them
+	base  int     // the slots of the gate
+	extra int     // the slots beyond them
+	share float64 // the argument of Queue.SetShare
 	round round
 	crowd crowd
-	// isFull is set while notifications wait for a slot of the window.
-	isFull bool
+	load  load
+	// waiting is the number of notifications that wait for a slot of the window.
+	waiting int
 }
 
 // A round contains the results since a window has last been resized.
 type round struct {
 	began     time.Time
+	slots     int // when it began
 	results   int
 	overloads int           // the results that were a sign of overload
 	accepted  int           // the results that were no failure
@@ -42,7 +50,13 @@ type crowd struct {
 	size       int           // the most notifications that have waited
 	trip       time.Duration // the lowest average time of a round, or zero
 	overloaded bool          // the service has shown its limit
+	// since is the time of the latest call of relearn, or zero. The times of
+	// publishes that had begun earlier do not count.
+	since time.Time
 }
+
+// allowed returns how long a reply may take without shrinking the window.
+func (c *crowd) allowed() time.Duration { return c.trip + min(c.trip, maxQueueing) }
 
 const (
 	// longestRound is the time after which a window closes, because the service
@@ -51,8 +65,8 @@ const (
 	// maxQueueing is how long a window lets publishes wait in the service. It
 	// allows less if the round trip is shorter.
 	maxQueueing = 200 * time.Millisecond
-	// minSpacing is the least average time between publishes that a window aims
-	// for. So it adds nothing for a service nearby.
+	// minSpacing is the least average time between the publishes of a crowd
+	// that a window aims for. So it adds nothing for a service nearby.
 	minSpacing = time.Second / 5000
 
 	// A crowd gets at most usualSlots. If it would then need more than
@@ -60,28 +74,62 @@ const (
 	usualSlots  = 512
 	crowdRounds = 64
 	mostSlots   = 1024
+
+	// mostStreamSlots is the limit for a stream.
+	mostStreamSlots = 4096
+	// relearnAfter is the least time between two calls of relearn.
+	relearnAfter = 10 * time.Second
 )
 
-// expire closes the window if its round has taken too long.
+// slots returns the number of slots, including those of the gate.
+func (w *window) slots() int { return w.base + w.extra }
+
+// expire brings the load up to date, and closes the window if its round has
+// taken too long.
 func (w *window) expire(now time.Time) {
+	w.load.advance(now)
 	if now.Sub(w.round.began) >= longestRound {
 		w.beginRound(w.base, now)
 	}
 }
 
+// close closes the window, because the service or its link has failed. The load
+// may have caused that, so it must last anew before it counts.
+func (w *window) close(now time.Time) {
+	w.load = load{}
+	w.beginRound(w.base, now)
+}
+
 // noteWaiting records how many notifications wait, because all slots are used.
 // The number is zero if no notification could use a further slot.
 func (w *window) noteWaiting(n int) {
-	w.isFull = n > 0
+	w.waiting = n
 	w.crowd.size = max(w.crowd.size, n)
 }
 
 // accept records a publish that the service has accepted after the given time.
 func (w *window) accept(took time.Duration, now time.Time) {
 	w.expire(now)
+	if now.Add(-took).Before(w.crowd.since) {
+		return
+	}
+	if w.isTooWideFor(took) {
+		w.extra--
+	}
 	w.round.accepted++
 	w.round.took += took
 	w.count(now)
+}
+
+// isTooWideFor reports whether a reply that has taken the given time shows that
+// the service cannot take the slots that a stream has beyond those of a crowd.
+func (w *window) isTooWideFor(took time.Duration) bool {
+	allowed := w.crowd.allowed()
+	if allowed == 0 || took <= allowed {
+		return false
+	}
+	fitting := int(time.Duration(w.round.slots) * allowed / took)
+	return w.slots() > max(fitting, w.crowdSlots(), w.base)
 }
 
 // fail records a publish that has failed. The failure is no sign of overload if
@@ -104,7 +152,7 @@ func (w *window) narrow() {
 // count counts a result, and resizes the window if the round is complete.
 func (w *window) count(now time.Time) {
 	r, c := &w.round, &w.crowd
-	slots := w.base + w.extra
+	slots := w.slots()
 	r.results++
 	if r.results < slots {
 		return
@@ -119,29 +167,59 @@ func (w *window) count(now time.Time) {
 		c.trip = average
 	}
 	// The service does slots publishes in the time average (Little's law).
-	allowed := c.trip + min(c.trip, maxQueueing)
-	next := int(time.Duration(slots) * allowed / average)
-	if !w.isFull {
+	next := int(time.Duration(slots) * c.allowed() / average)
+	if w.waiting == 0 {
 		next = min(next, slots-slots/4)
 	} else if c.overloaded {
 		next = min(next, slots+slots/16)
 	}
-	w.beginRound(min(next, c.neededSlots()), now)
+	isHeldBack := w.waiting > 0 && next <= slots+slots/8 && next < w.load.slots(average)
+	if isHeldBack && now.Sub(c.since) >= relearnAfter {
+		w.relearn(now)
+		return
+	}
+	w.beginRound(min(next, max(w.crowdSlots(), w.streamSlots())), now)
 }
 
-// neededSlots returns the most slots that are worth their risk.
-func (c *crowd) neededSlots() int {
-	forSize := max(usualSlots, c.size/crowdRounds)
-	return min(forSize, int(c.trip/minSpacing), mostSlots)
+// relearn forgets what the service has shown. A stream does not end, so it
+// would otherwise suffer for ever from an overload that is over, or from a way
+// that has become longer. The window shrinks so far that the next publishes do
+// not wait in the service, and show its true round trip.
+func (w *window) relearn(now time.Time) {
+	w.crowd = crowd{size: w.crowd.size, since: now}
+	w.beginRound(w.slots()/4, now)
 }
+
+// crowdSlots returns the most slots that are worth their risk for a crowd.
+func (w *window) crowdSlots() int {
+	c := &w.crowd
+	forSize := max(w.part(usualSlots), c.size/crowdRounds)
+	return min(forSize, w.part(int(c.trip/minSpacing)), w.part(mostSlots))
+}
+
+// streamSlots returns the most slots that are worth their risk for the load.
+func (w *window) streamSlots() int {
+	busy := w.load.slots(w.crowd.trip)
+	spare := min(busy/8+w.waiting, busy)
+	return min(busy+spare, w.part(mostStreamSlots))
+}
+
+// carriesStream reports whether the window is open, and the load alone would
+// fill the gate.
+func (w *window) carriesStream() bool {
+	return w.extra > 0 && w.load.slots(w.crowd.trip) > w.base
+}
+
+// part returns this node's part of a single server's slots.
+func (w *window) part(slots int) int { return int(float64(slots) * w.share) }
 
 // beginRound begins a round with the given slots, including those of the gate.
 // If the crowd is over, it forgets what the service has shown, which may be
 // different next time.
 func (w *window) beginRound(slots int, now time.Time) {
 	w.extra = max(slots-w.base, 0)
-	w.round = round{began: now}
-	if w.extra == 0 && !w.isFull {
+	w.round = round{began: now, slots: w.slots()}
+	if w.extra == 0 && w.waiting == 0 {
 		w.crowd = crowd{}
 	}
 }

@@ -130,6 +130,22 @@ func (p *Phones) Say(n int, text string) time.Time {
 	return time.Now()
 }
 
+// Stream sends private messages at the given rate, each to another phone from
+// first to end-1. It returns the time of each.
+func (p *Phones) Stream(first, end, perSecond int) []time.Time {
+	const step = 10 * time.Millisecond
+	var sent []time.Time
+	for began := time.Now(); first+len(sent) < end; {
+		if len(sent) > int(time.Since(began)*time.Duration(perSecond)/time.Second) {
+			time.Sleep(step)
+			continue
+		}
+		phone := first + len(sent)
+		sent = append(sent, p.Write(phone, "chat", "friend-of-"+User(phone), "<body>Hi</body>"))
+	}
+	return sent
+}
+
 // Ring records that a phone rings at the given time.
 func (p *Phones) Ring(phone int, at time.Time) {
 	p.mu.Lock()

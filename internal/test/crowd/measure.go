@@ -3,6 +3,7 @@ package crowd
 import (
 	"flag"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -19,6 +20,9 @@ import (
 var (
 	sizes = flag.String("crowd.phones", "2000", "the sizes of the crowds, separated by commas")
 	trips = flag.String("crowd.trips", "200ms", "the round trips, separated by commas")
+	// The default needs more slots than a crowd gets, and little processor time.
+	loads = flag.String("crowd.streams", "1400/400ms",
+		"the messages a second and the round trip of each stream, separated by commas")
 )
 
 // A Setup returns a server whose push service has the given round trip, and
@@ -53,6 +57,60 @@ func Measure(t *testing.T, setup Setup, enable func(int) string, limit func(int)
 			t.Logf("%s: the last rings after %v", name, got.Last.Round(10*time.Millisecond))
 			assert.Equal(t, Tally{Last: min(got.Last, limit(n))}, got, name)
 		}
+	}
+}
+
+// A Stream is a steady load.
+type Stream struct {
+	PerSecond int
+	Trip      time.Duration
+}
+
+// A stream lasts for StreamSeconds. The messages of its last second wait at
+// most MaxWait for their slots.
+const (
+	StreamSeconds = 21
+	MaxWait       = 500 * time.Millisecond
+)
+
+// Streams returns the streams of the flag.
+func Streams(t *testing.T) (list []Stream) {
+	for text := range strings.SplitSeq(*loads, ",") {
+		rate, trip, _ := strings.Cut(text, "/")
+		var s Stream
+		var err error
+		s.PerSecond, err = strconv.Atoi(rate)
+		require.NoError(t, err)
+		s.Trip, err = time.ParseDuration(trip)
+		require.NoError(t, err)
+		list = append(list, s)
+	}
+	return list
+}
+
+// MeasureStreams is like Measure, but logs how long the messages of each Stream
+// wait for their slots.
+func MeasureStreams(t *testing.T, setup Setup, enable func(int) string) {
+	testenv.Long(t)
+	testenv.Slow(t)
+	for _, s := range Streams(t) {
+		synctest.Test(t, func(t *testing.T) {
+			n := s.PerSecond * StreamSeconds
+			p := new(Phones)
+			p.Start(t, setup(t, p, s.Trip), n, enable)
+			sent := p.Stream(0, n, s.PerSecond)
+			time.Sleep(time.Minute)
+			waits := make([]time.Duration, n)
+			for phone, at := range sent {
+				waits[phone] = p.Wait(phone, at) - s.Trip/2
+			}
+			last := slices.Max(waits[n-s.PerSecond:])
+			t.Logf("%+v: the longest wait is %v, and %v in the last second",
+				s, slices.Max(waits), last)
+			assert.LessOrEqual(t, last, MaxWait)
+			got := p.Tally(n, sent[0])
+			assert.Zero(t, got.Silent+got.Twice)
+		})
 	}
 }
 

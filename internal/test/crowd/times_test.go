@@ -50,6 +50,15 @@ func TestCrowdTimes(t *testing.T) {
 	t.Run("mellium2", func(t *testing.T) { Measure(t, viaMellium, EnablePush2, LimitPush2) })
 }
 
+// TestStreamTimes is like TestCrowdTimes, for steady streams.
+func TestStreamTimes(t *testing.T) {
+	t.Run("Router", func(t *testing.T) { MeasureStreams(t, viaRouter, Enable) })
+	t.Run("mellium", func(t *testing.T) { MeasureStreams(t, viaMellium, Enable) })
+	few := streams(100)
+	t.Run("webpush100", func(t *testing.T) { MeasureStreams(t, few.webPush, enableWebPush) })
+	t.Run("ownapp100", func(t *testing.T) { MeasureStreams(t, few.ownApp, Enable) })
+}
+
 func configOf(p push.Publisher) push.Config {
 	return push.Config{Host: Domain, Store: push.NewMemoryStore(), Publisher: p}
 }

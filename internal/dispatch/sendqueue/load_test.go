@@ -1,0 +1,237 @@
+package sendqueue
+
+import (
+	"container/heap"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// A bench plays a Queue with default limits and its push service, in steps of
+// ten milliseconds.
+type bench struct {
+	*Queue
+	trip time.Duration
+	// capacity is the publishes a second that the service handles. Further ones
+	// wait in it. Zero is no limit.
+	capacity int
+	// result returns the result of the publish with a number. Nil accepts all.
+	result func(number uint64) Result
+
+	now, busyUntil time.Time
+	addedAt        map[Device]time.Time
+	added          int
+	flights        flights
+}
+
+type flight struct {
+	*Publish
+	replyAt time.Time
+}
+
+// flights is a heap, with the next reply first.
+type flights []flight
+
+func (f flights) Len() int           { return len(f) }
+func (f flights) Less(i, j int) bool { return f[i].replyAt.Before(f[j].replyAt) }
+func (f flights) Swap(i, j int)      { f[i], f[j] = f[j], f[i] }
+func (f *flights) Push(x any)        { *f = append(*f, x.(flight)) }
+func (f *flights) Pop() any {
+	last := (*f)[len(*f)-1]
+	*f = (*f)[:len(*f)-1]
+	return last
+}
+
+func newBench(trip time.Duration) *bench {
+	return &bench{
+		Queue:   NewQueue(Limits{Slots: 64, Adapts: true, BreakAfter: 2, ProbeEvery: time.Second}),
+		trip:    trip,
+		now:     start.Add(300 * ms),
+		addedAt: make(map[Device]time.Time),
+	}
+}
+
+// figures describe the publishes that have begun during a call of bench.run.
+type figures struct {
+	sent, mostInFlight int
+	wait               time.Duration // the longest one for a slot
+	inService          time.Duration // the longest wait in the service
+}
+
+func (b *bench) add(lane Lane) {
+	b.added++
+	d := Device{Account: strconv.Itoa(b.added)}
+	b.addedAt[d] = b.now
+	b.Add(d, Ticket{Lane: lane, Senders: Senders(b.added)}, false)
+}
+
+// run adds the given number of first tries a second.
+func (b *bench) run(rate int, lasts time.Duration) (f figures) {
+	const step = 10 * ms
+	for range lasts / step {
+		b.now = b.now.Add(step)
+		for len(b.flights) > 0 && !b.flights[0].replyAt.After(b.now) {
+			p := heap.Pop(&b.flights).(flight).Publish
+			result := Accepted
+			if b.result != nil {
+				result = b.result(p.number)
+			}
+			b.End(p, result, b.now)
+			b.send(&f)
+		}
+		for range rate / 100 {
+			b.add(Known)
+			b.send(&f)
+		}
+	}
+	return f
+}
+
+func (b *bench) send(f *figures) {
+	for p, _ := b.Next(b.now); p != nil; p, _ = b.Next(b.now) {
+		if b.busyUntil.Before(b.now) {
+			b.busyUntil = b.now
+		}
+		if b.capacity > 0 {
+			b.busyUntil = b.busyUntil.Add(time.Second / time.Duration(b.capacity))
+		}
+		heap.Push(&b.flights, flight{p, b.busyUntil.Add(b.trip)})
+		f.sent++
+		f.mostInFlight = max(f.mostInFlight, len(b.flights))
+		f.wait = max(f.wait, b.now.Sub(b.addedAt[p.Device]))
+		f.inService = max(f.inService, b.busyUntil.Sub(b.now))
+		delete(b.addedAt, p.Device)
+	}
+}
+
+// newStream returns a bench on which 2,000 notifications a second have lost
+// their backlog. They keep 800 slots busy.
+func newStream() *bench {
+	b := newBench(400 * ms)
+	b.run(2000, 14*time.Second)
+	return b
+}
+
+func TestStreamBuildsNoBacklog(t *testing.T) {
+	for rate, trip := range map[int]time.Duration{10_000: 200 * ms, 5000: 400 * ms} {
+		b := newBench(trip)
+		assert.LessOrEqual(t, b.run(rate, 17*time.Second).mostInFlight, 4000)
+		b.run(rate, time.Second)
+		got := b.run(rate, 3*time.Second)
+		assert.Less(t, got.wait, 250*ms, "%d a second", rate)
+		assert.Less(t, got.mostInFlight, 2500, "%d a second", rate)
+	}
+}
+
+func TestBurstIsNoStream(t *testing.T) {
+	b := newBench(200 * ms)
+	b.run(100, 10*time.Second)
+	assert.Equal(t, 512, b.run(6000, 4*time.Second).mostInFlight)
+	assert.Equal(t, 512, b.run(100, 10*time.Second).mostInFlight)
+}
+
+func TestStreamOutlastsStall(t *testing.T) {
+	b := newStream()
+	b.run(0, 1500*ms)
+	b.run(2000, 4*time.Second)
+	assert.Less(t, b.run(2000, time.Second).wait, 250*ms)
+}
+
+// TestShare checks that a node gets its part of what a single server would get
+// for three times its load.
+func TestShare(t *testing.T) {
+	b := newBench(200 * ms)
+	b.SetShare(1.0 / 3)
+	b.run(100_000, 30*ms)
+	assert.Equal(t, 512/3, b.run(0, 10*time.Second).mostInFlight)
+
+	b = newBench(400 * ms)
+	b.SetShare(1.0 / 8)
+	assert.Equal(t, 4096/8, b.run(1500, 20*time.Second).mostInFlight)
+}
+
+func TestStreamShrinksWithFirstLateReplies(t *testing.T) {
+	b := newStream()
+	b.capacity = 500
+	b.run(2000, 800*ms) // until the first replies are late
+	assert.Less(t, b.run(2000, time.Second).sent, 250, "of 500 replies")
+}
+
+// TestStreamDoesNotFloodWeakService lasts so long that the window learns the
+// round trip several times.
+func TestStreamDoesNotFloodWeakService(t *testing.T) {
+	b := newBench(400 * ms)
+	b.capacity = 1500
+	b.run(1700, 15*time.Second)
+	got := b.run(1700, 40*time.Second)
+	assert.Less(t, got.inService, 500*ms)
+	assert.Greater(t, got.sent, 40*1500*85/100)
+}
+
+func TestStreamRecovers(t *testing.T) {
+	for name, disturb := range map[string]func(b *bench){
+		"a longer way": func(b *bench) { b.trip = 600 * ms },
+		"an overload, and stale tokens": func(b *bench) {
+			b.result = func(uint64) Result { return Refused }
+			b.run(2000, time.Second)
+			b.result = func(number uint64) Result {
+				if number%10 == 0 {
+					return Rejected
+				}
+				return Accepted
+			}
+		},
+	} {
+		b := newStream()
+		disturb(b)
+		b.run(2000, 35*time.Second)
+		assert.Less(t, b.run(2000, 2*time.Second).wait, 500*ms, name)
+	}
+}
+
+func TestWindowClosesWithLink(t *testing.T) {
+	b := newStream()
+	b.result = func(uint64) Result { return Missing }
+	b.run(2000, 500*ms)
+	b.result = nil
+	b.run(2000, time.Second)
+	assert.LessOrEqual(t, b.run(2000, 4*time.Second).mostInFlight, 512)
+	b.run(2000, 20*time.Second)
+	assert.Less(t, b.run(2000, time.Second).wait, 250*ms)
+}
+
+// TestRetriesDuringStream checks that retries get slots, although a stream
+// never leaves those free that they usually need.
+func TestRetriesDuringStream(t *testing.T) {
+	for rate, retries := range map[int]int{200: 20, 2000: 100} {
+		for _, lane := range []Lane{Retry, Ignored} {
+			b := newBench(300 * ms)
+			b.run(rate, 12*time.Second)
+			for range retries {
+				b.add(lane)
+			}
+			b.run(rate, 5*time.Second)
+			assert.False(t, b.waiting.has(lane), "lane %d, %d a second", lane, rate)
+		}
+	}
+}
+
+// BenchmarkOverload times a notification's way through a Queue with a backlog.
+func BenchmarkOverload(b *testing.B) {
+	for _, waiting := range []int{3000, 300_000} {
+		b.Run(strconv.Itoa(waiting), func(b *testing.B) {
+			q := NewQueue(Limits{Slots: 64, Adapts: true, BreakAfter: 2})
+			for i := range waiting {
+				ticket := Ticket{Lane: Known + Lane(i%3), Senders: Senders(i % 1000)}
+				q.Add(Device{Account: strconv.Itoa(i)}, ticket, false)
+			}
+			for b.Loop() {
+				p, _ := q.Next(start)
+				q.End(p, Accepted, start)
+				q.Add(p.Device, p.Ticket, false)
+			}
+		})
+	}
+}
