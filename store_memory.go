@@ -12,6 +12,7 @@ import (
 
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/namemap"
+	"github.com/xmpp-push/push/internal/token"
 )
 
 // This file contains MemoryStore.
@@ -20,6 +21,7 @@ var (
 	_ Keeper         = (*MemoryStore)(nil)
 	_ Reviver        = (*MemoryStore)(nil)
 	_ DisabledLister = (*MemoryStore)(nil)
+	_ NodeFinder     = (*MemoryStore)(nil)
 )
 
 // MemoryStore is a Store in memory. After a restart of the process it is empty,
@@ -198,6 +200,17 @@ func (s *MemoryStore) Holders(ctx context.Context, k Key) (accounts []string, er
 		}
 	})
 	return accounts, err
+}
+
+// FindNodes implements NodeFinder. It reads all registrations.
+func (s *MemoryStore) FindNodes(ctx context.Context, prefix, suffix string,
+	limit int) (found []Registration, err error) {
+	err = s.forEach(ctx, func(r Registration) {
+		if len(found) < limit && token.HasEnds(r.Node, prefix, suffix) {
+			found = append(found, r)
+		}
+	})
+	return cloneRegistrations(found), err
 }
 
 // Revive implements Reviver. It reads all registrations.

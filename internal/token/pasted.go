@@ -1,0 +1,103 @@
+package token
+
+import (
+	"regexp"
+	"strings"
+	"unicode"
+)
+
+// This file reads tokens as people paste them from a log or an app.
+
+const ellipsis = "…"
+
+var (
+	ellipses = strings.NewReplacer("...", ellipsis, `\u2026`, ellipsis)
+	// labelled matches node=X and "token":"X", even within a line of a log.
+	labelled = regexp.MustCompile(`(?i)(?:node|token)\\?"?\s*[=:]\s*\\?["']?(<[^>]*>|[^\s"'\\]+)`)
+	// afterService matches a token after the domain of its push service.
+	afterService = regexp.MustCompile(`^[\w-]+(?:\.[\w-]+)+[/ ](\S+)$`)
+	// groups matches a token in groups of eight hex digits, as apps for iOS
+	// often print it. Its middle can be left out.
+	groups = regexp.MustCompile(`(?i)(?:\b|0x)((?:[0-9a-f]{8} )+(?:… )?(?:[0-9a-f]{8} ?)+)`)
+)
+
+// A Pattern describes the nodes that a pasted text can mean.
+type Pattern struct {
+	// Prefix and Suffix are the ends of each such node; see HasEnds.
+	Prefix, Suffix string
+
+	text string // the token, without what surrounded it
+}
+
+// Parse returns the Pattern for a text. The token in it can be whole, or have
+// an ellipsis or three dots in place of a part.
+func Parse(text string) Pattern {
+	text = ellipses.Replace(strings.TrimSpace(text))
+	if m := groups.FindStringSubmatch(text); m != nil {
+		text = strings.ReplaceAll(m[1], " ", "")
+	} else if m := labelled.FindStringSubmatch(text); m != nil {
+		text = m[1]
+	} else if m := afterService.FindStringSubmatch(text); m != nil {
+		text = m[1]
+	}
+	text = strings.Trim(text, "<>()\"'`“”,;.")
+	parts := strings.Split(text, ellipsis)
+	return Pattern{Prefix: parts[0], Suffix: parts[len(parts)-1], text: text}
+}
+
+// Matches reports whether p means a node, which can be whole or masked.
+func (p Pattern) Matches(node string) bool {
+	switch {
+	case p.text == "":
+		return false
+	case strings.EqualFold(node, p.text), Matches(node, p.text):
+		return true
+	case !strings.Contains(p.text, ellipsis), isMasked([]rune(p.text)):
+		return false
+	}
+	return len(p.Prefix)+len(p.Suffix) >= head && HasEnds(node, p.Prefix, p.Suffix)
+}
+
+// HasEnds reports whether a node begins with prefix and ends with suffix. The
+// two can overlap. HasEnds ignores case, because programs differ in how they
+// print hex digits. Of a masked node, it compares only the ends that remain.
+func HasEnds(node, prefix, suffix string) bool {
+	if strings.Contains(node, ellipsis) && isMasked([]rune(node)) {
+		prefix = prefix[:min(len(prefix), head)]
+		suffix = suffix[max(len(suffix)-tail, 0):]
+	}
+	if len(node) < max(len(prefix), len(suffix)) {
+		return false
+	}
+	return strings.EqualFold(node[:len(prefix)], prefix) &&
+		strings.EqualFold(node[len(node)-len(suffix):], suffix)
+}
+
+// Hide returns a search text in a form that may stand in an address. If the
+// text seems to have a whole token, the result is its short form. Any other
+// text is returned unchanged.
+func Hide(text string) string {
+	pasted := Parse(text).text
+	if !hasToken(text) && !hasToken(pasted) {
+		return text
+	}
+	return Short(strings.TrimPrefix(pasted, push2Node))
+}
+
+// hasToken reports whether a text has a long word with a digit or a capital
+// letter. JIDs, domains and error conditions do not count.
+func hasToken(text string) bool {
+	isSeparator := func(r rune) bool { return r == '.' || r == '…' }
+	isRandom := func(r rune) bool { return unicode.IsDigit(r) || unicode.IsUpper(r) }
+	for field := range strings.FieldsSeq(text) {
+		if strings.Contains(field, "@") {
+			continue
+		}
+		for word := range strings.FieldsFuncSeq(field, isSeparator) {
+			if toShorten(word) != nil && strings.ContainsFunc(word, isRandom) {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,46 @@
+package sqlstore
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file finds devices by the ends of their tokens, for operators.
+
+var _ push.NodeFinder = (*Store)(nil)
+
+// FindNodes implements push.NodeFinder. Each call can read the whole table.
+func (s *Store) FindNodes(ctx context.Context, prefix, suffix string,
+	limit int) (rs []push.Registration, err error) {
+	query := s.fillTables("SELECT " + columns + ` FROM {registrations}
+		WHERE lower(substr(node, 1, length($1))) = $1
+		AND lower(substr(node, length(node) - length($2) + 1)) = $2 LIMIT $3`)
+	args := []any{strings.Map(lowerASCII, prefix), strings.Map(lowerASCII, suffix), max(limit, 0)}
+	err = s.retry(ctx, func() error {
+		records, err := scan(s.db.QueryContext(ctx, query, args...))
+		rs = make([]push.Registration, len(records))
+		for i := range records {
+			rs[i] = records[i].Registration
+		}
+		return err
+	})
+	if isCharacterError(err) {
+		return nil, nil // the database cannot contain such a node
+	}
+	if err != nil {
+		return nil, fmt.Errorf("sqlstore: find a token: %w", err)
+	}
+	return rs, nil
+}
+
+// lowerASCII converts a letter as the SQL function lower does in SQLite, and in
+// PostgreSQL with the collation "C".
+func lowerASCII(r rune) rune {
+	if 'A' <= r && r <= 'Z' {
+		return r - 'A' + 'a'
+	}
+	return r
+}
