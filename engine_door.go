@@ -102,6 +102,9 @@ func (internals) Waited(n *Notification) waitfor.Cause { return n.waited }
 // dispatcher knows of an outage.
 func (internals) SetWaited(n *Notification, cause waitfor.Cause) { n.waited = cause }
 
+// SetEventWaited sets the result of d.Waited.
+func (internals) SetEventWaited(d *Decision, waited time.Duration) { d.waited = waited }
+
 // SetSessionsBefore adds to d the sessions that a cluster's node has taken over
 // with the account.
 func (internals) SetSessionsBefore(d *Decision, sessions []SessionStatus) {

@@ -16,6 +16,9 @@ type Status struct {
 	// the last day, are not alive now, and did not leave.
 	Node           string
 	Nodes, Missing []string
+	// Losses are the latest times that other nodes were lost, oldest first. They
+	// go back to the start of this node at most.
+	Losses []Loss
 	// Version is the format version that this node writes: the latest one that
 	// all nodes can read. Outdated is set if the cluster uses a version that
 	// this program cannot read. The node has then left the cluster.
@@ -71,6 +74,15 @@ type Status struct {
 	// requested. Lives counts how often this node announced its sessions again
 	// because other nodes considered it dead.
 	Advice, Lives int64
+}
+
+// A Loss is a time in which a node gave no sign of life, although it had not
+// left. It may have crashed, or have been cut off from the node that reports it.
+type Loss struct {
+	Node string
+	// At is the time of the node's last sign of life before the loss. Back is
+	// that of the first one after it, or zero if there has been none.
+	At, Back time.Time
 }
 
 // Partition is a node's view of one partition.

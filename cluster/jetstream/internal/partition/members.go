@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/xmpp-push/push/cluster"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 )
 
@@ -31,6 +32,7 @@ type Members struct {
 	// former contains the former incarnations of all nodes, including this one.
 	// They are listed by the node's name, oldest first.
 	former map[string][]formerIncarnation
+	losses []cluster.Loss // those that have ended, oldest first
 
 	logReachedAt time.Time // when the log last answered
 	// logReachableSince is the time since which the log has answered without
@@ -263,6 +265,7 @@ func (m *Members) ReceiveHeartbeat(now time.Time, b *Heartbeat) bool {
 	if b.Incarnation < p.incarnation {
 		return false // a late heartbeat of a former incarnation
 	}
+	m.noteReturn(now, b.Origin, p)
 	m.endFormer(b.Origin, p)
 	returned := b.Incarnation == p.incarnation && (p.returned || m.dead(now, p))
 	sent := p.sentAt(now, b)
@@ -320,11 +323,13 @@ func (m *Members) seenByOther(now, reportedAt time.Time, s Seen) {
 		p = &peer{incarnation: s.Incarnation, joining: s.Joining}
 		m.peers[s.Node] = p
 	case s.Incarnation > p.incarnation:
+		m.noteReturn(now, s.Origin, p)
 		m.endFormer(s.Origin, p)
 		*p = peer{incarnation: s.Incarnation, joining: s.Joining, program: p.program}
 	case s.Incarnation < p.incarnation, p.gone, !at.After(p.lastSign):
 		return
 	default:
+		m.noteReturn(now, s.Origin, p)
 		p.returned = p.returned || m.dead(now, p)
 		p.joining = p.joining && s.Joining
 	}

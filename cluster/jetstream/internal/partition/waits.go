@@ -291,6 +291,7 @@ func (s *State) decideCopy(a *account, w wait, out *Out) {
 // addDecided adds a Decided for w to out, and returns it. It has no event yet.
 func (w *wait) addDecided(now time.Time, out *Out) *Decided {
 	d := Decided{Number: w.Message.Number, At: now, Origin: w.Origin, vetoes: w.Message.Vetoes}
+	d.arrived = w.Message.At
 	out.Decided = append(out.Decided, d)
 	return &out.Decided[len(out.Decided)-1]
 }
