@@ -33,6 +33,8 @@ func (r *Replay) followRecording(rec *Record, now time.Time) {
 		r.handleReply(rec.Reply, now)
 	case rec.Account != nil:
 		r.applyAccount(rec, now)
+	case rec.Health != nil:
+		r.applyHealth(rec.Health, now)
 	case rec.Sent != nil:
 		r.recordedSent(rec.Sent, now)
 	case rec.Dropped != nil:
