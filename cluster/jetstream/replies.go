@@ -1,9 +1,6 @@
 package jetstream
 
 import (
-	"sync"
-	"sync/atomic"
-
 	"github.com/nats-io/nats.go"
 
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
@@ -20,30 +17,9 @@ type replyCarrier struct {
 	names names
 }
 
-// outbox contains the replies that wait for their connection. Its Publish
-// blocks while nats.go dials (nats.Conn.doReconnect holds the lock), and the
-// reader of a server's stream must not wait for that. Like relay.Process, the
-// outbox belongs to the process.
-var outbox struct {
-	tasks taskQueue
-	work  sync.WaitGroup // nobody waits for it
-	bytes atomic.Int64
-}
-
-// maxOutbox limits outbox.bytes.
-const maxOutbox = 8 << 20
-
 // Carry sends a reply. If it is lost, its publish is repeated.
 func (c replyCarrier) Carry(tag string, r relay.Reply) {
-	data := partition.Encode(partition.First, r)
-	if outbox.bytes.Load() >= maxOutbox {
-		return
-	}
-	outbox.bytes.Add(int64(len(data)))
-	outbox.tasks.enqueue(&outbox.work, func() {
-		_ = c.conn.Publish(c.names.replies(tag), data)
-		outbox.bytes.Add(-int64(len(data)))
-	})
+	publishSoon(c.conn, c.names.replies(tag), partition.Encode(partition.First, r))
 }
 
 func (c replyCarrier) IsClosed() bool { return c.conn.IsClosed() }

@@ -91,6 +91,8 @@ type Dispatcher interface {
 
 	// These methods call the host's code.
 	VetoStanza(ctx context.Context, r push.Registration, st push.Stanza) string
+	ChatQuestion(account string, st push.Stanza, filtersStrangers bool) (push.ChatQuestion, bool)
+	AskChat(ctx context.Context, account string, q push.ChatQuestion, st push.Stanza) push.ChatAnswer
 	Advise(a push.Advice)
 	Observer() *push.Observer
 	NoteSlip(ev push.Event, account string) string

@@ -23,7 +23,10 @@ type Local struct {
 	rooms map[uint64][]wishes.Room
 	// wantsXML contains the accounts with a device that asksForXML, by Hash.
 	wantsXML map[uint64]bool
-	sessions map[string][]*localSession // by account
+	// filtering contains the accounts with a device that ignores strangers, by
+	// Hash.
+	filtering map[uint64]bool
+	sessions  map[string][]*localSession // by account
 }
 
 // localSession describes a session of a client that is connected to this node.
@@ -46,12 +49,17 @@ type localSession struct {
 
 // NewLocal returns an empty Local.
 func NewLocal() *Local {
-	return &Local{registered: make(map[uint64]uint64), rooms: make(map[uint64][]wishes.Room),
-		wantsXML: make(map[uint64]bool), sessions: make(map[string][]*localSession)}
+	return &Local{
+		registered: make(map[uint64]uint64),
+		rooms:      make(map[uint64][]wishes.Room),
+		wantsXML:   make(map[uint64]bool),
+		filtering:  make(map[uint64]bool),
+		sessions:   make(map[string][]*localSession),
+	}
 }
 
 // Update calls Register for the registrations of an account, and also records
-// whether one of them asks for the XML of stanzas.
+// whether one of them asks for the XML of stanzas, or ignores strangers.
 func (l *Local) Update(account string, list []push.Registration, revision uint64) bool {
 	if !l.Register(account, len(list) > 0, revision, roomsWithNicks(list)...) {
 		return false
@@ -59,8 +67,16 @@ func (l *Local) Update(account string, list []push.Registration, revision uint64
 	if slices.ContainsFunc(list, asksForXML) {
 		l.wantsXML[Hash(account)] = true
 	}
+	if slices.ContainsFunc(list, ignoresStrangers) {
+		l.filtering[Hash(account)] = true
+	}
 	return true
 }
+
+func ignoresStrangers(r push.Registration) bool { return r.Wishes != nil && r.Wishes.IgnoreUnknown }
+
+// FiltersStrangers reports whether a device of an account ignores strangers.
+func (l *Local) FiltersStrangers(account string) bool { return l.filtering[Hash(account)] }
 
 // Register records whether an account has registrations, and the rooms in which
 // its clients use a nickname. It returns false and ignores the change if a
@@ -78,6 +94,7 @@ func (l *Local) Register(account string, registered bool, revision uint64,
 	}
 	delete(l.rooms, hash)
 	delete(l.wantsXML, hash)
+	delete(l.filtering, hash)
 	if !registered {
 		// From now on, the log gets no events of this account. If a session
 		// moves to another node and ends there, neither the log nor this node
@@ -101,6 +118,7 @@ func (l *Local) Forget() {
 	clear(l.registered)
 	clear(l.rooms)
 	clear(l.wantsXML)
+	clear(l.filtering)
 }
 
 // Nicks appends to list the nicknames that an account's clients use in a room.
