@@ -40,6 +40,7 @@ func (a *accountState) userOf(r *registration) pace.User {
 		IsConnected:  a.isConnected(r),
 		LastActive:   a.lastActiveElsewhere(r),
 		MaxGrace:     a.policy.Grace,
+		HeldUntil:    r.heldUntil(),
 	}
 	if r.keyOnly && r.IsPush2() { // the client's periods have not been read yet
 		u.MaxGrace = math.MaxInt64

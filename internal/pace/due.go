@@ -9,13 +9,14 @@ import (
 )
 
 // This file determines when the waiting notification is due. It can wait for
-// four things:
+// five things:
 //
 //	it waits for                 see              unless it has
 //	further stanzas              Pacer.sendAt     a stanza without a delay
 //	the last publish's reply     Pacer.state      more urgent stanzas
 //	a pause after that publish   throttle         more urgent stanzas
 //	a user who wants no alert    quietTime        a call, or its end
+//	another process's memory     User.HeldUntil
 
 // A Turn says what the owner can send to the device now. A push service has a
 // limited number of slots, and each publish in flight takes one.
@@ -95,6 +96,7 @@ func (p *Pacer[S, C]) waitOf(u User, causes waitfor.Cause) (w wait) {
 	consider(waitfor.Reply, p.throttle.lastPublish+instant(overtakeAfter))
 	consider(p.throttle.pauseCause(), p.throttle.pausedUntil)
 	consider(waitfor.Retry, p.throttle.retryAt)
+	consider(waitfor.Takeover, u.HeldUntil)
 	switch {
 	case causes&waitfor.Quiet == 0, p.hasNewCall():
 	case !p.waiting.hasCall():

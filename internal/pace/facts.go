@@ -76,6 +76,9 @@ type User struct {
 	// Push2 has the grace periods that her client has chosen with Push 2.0, or
 	// is nil.
 	Push2 *wishes.Push2
+	// HeldUntil is how long the owner waits to learn whether another process has
+	// alerted her of the waiting stanzas, or zero. Even a call waits for that.
+	HeldUntil unixtime.Instant
 }
 
 // A Pacer's state has these smaller forms of a time.

@@ -1,0 +1,92 @@
+package push
+
+import (
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/internal/pace"
+)
+
+// This file lets the alert for a restored queue wait for another process.
+//
+// The stanzas of such a queue have usually rung, but only the process that had
+// the session knows that. Until its state of the account has arrived, the rules
+// take them for new. So their notification is held back, and the merge drops
+// those that have rung (account_merge.go). Meanwhile it can be cancelled like
+// any other one.
+//
+// Limit: If a new alert ends the wait, its notification includes the held
+// stanzas, so Push 2.0 sends them again. A call that has not ended rings again
+// if the other process still runs. And if that process has not alerted the
+// phone, because the session was connected, the alert waits nevertheless.
+
+const (
+	// maxHold limits the wait, because the other process may run for good.
+	maxHold = 5 * time.Minute
+	// maxCallHold is that limit for a call or its end. It is enough to read the
+	// state of a process that has just ended.
+	maxCallHold = 500 * time.Millisecond
+)
+
+// handleHeld is like Handle, for an event with restored stanzas. It holds their
+// notifications back, unless they join an alert that is due anyway.
+func (a *accountState) handleHeld(ev Event, f Facts, d *Decision) {
+	var due []Key
+	for _, r := range a.regs {
+		if r.hasWaitingAlert() && r.heldUntil() <= toInstant(f.Now) {
+			due = append(due, r.Key)
+		}
+	}
+	a.Handle(ev, f, d)
+	for _, v := range d.Verdicts {
+		if r := a.find(v.Key); r != nil && v.Notify && !slices.Contains(due, v.Key) {
+			r.beginHold(f.Now)
+		}
+	}
+}
+
+// heldUntil returns until when r's waiting notification is held, or zero.
+func (r *registration) heldUntil() instant {
+	if r.rare == nil {
+		return 0
+	}
+	return r.rare.heldUntil
+}
+
+// hasWaitingAlert reports whether r's waiting notification is more than a silent
+// wake-up.
+func (r *registration) hasWaitingAlert() bool {
+	return r.waitingClass() >= ClassImportant || r.pace.Waiting().HasCallEnd()
+}
+
+// beginHold holds r's waiting notification back.
+func (r *registration) beginHold(now time.Time) {
+	limit := maxHold
+	if r.pace.Waiting().HasCall() {
+		limit = maxCallHold
+	}
+	r.ensureRare().heldUntil = toInstant(now.Add(limit))
+}
+
+// endHold undoes beginHold.
+func (r *registration) endHold() {
+	if r.heldUntil() != 0 {
+		r.rare.heldUntil = 0
+		r.pruneRare()
+	}
+}
+
+// endHolds lets all held notifications of the account be sent.
+func (a *accountState) endHolds() {
+	for _, r := range a.regs {
+		r.endHold()
+	}
+}
+
+// endHoldFor is called when stanzas with the Timing t have joined r's waiting
+// notification. They end its hold, unless they are silent and it would alert.
+func (r *registration) endHoldFor(t pace.Timing) {
+	if t.Class > pace.Plain || t.IsCall || !r.hasWaitingAlert() {
+		r.endHold()
+	}
+}
