@@ -78,6 +78,9 @@ func (p *Publisher) convertResponse(endpoint *url.URL, resp *http.Response, reas
 		return refuse("auth", "forbidden")
 	case http.StatusTooManyRequests: // too many messages for this subscription (RFC 8030 §8.4)
 		pause(endpoint.String())
+		if strings.Contains(reason, dailyQuotaError) {
+			p.quotas.recordRefusal(endpoint, time.Now())
+		}
 		return refuse("wait", "resource-constraint")
 	case http.StatusNotAcceptable: // Microsoft limits the rate of this server (WNS response codes)
 		pause(endpoint.Host)
@@ -98,6 +101,7 @@ func (p *Publisher) convertResponse(endpoint *url.URL, resp *http.Response, reas
 			pause(endpoint.String())
 			return refuse("wait", "resource-constraint")
 		}
+		p.quotas.recordSuccess(endpoint)
 		return nil
 	case code >= 300 && code < 400:
 		return refuse("wait", "redirect")

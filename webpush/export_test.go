@@ -1,0 +1,6 @@
+package webpush
+
+import "net/http"
+
+// SetTransport replaces the network, for tests in virtual time.
+func (p *Publisher) SetTransport(t http.RoundTripper) { p.client.Transport = t }
