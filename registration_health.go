@@ -3,6 +3,7 @@ package push
 import (
 	"time"
 
+	"github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -27,9 +28,9 @@ func (r *registration) noteSuccess(now time.Time, res *Result, e *Effects) {
 }
 
 // countError returns the change to the Health of r after an error. If there
-// were enough errors, the change disables the registration. If the error comes
-// too soon after the previous one, it does not count, and the second result is
-// false.
+// were enough errors, the change disables the registration. If the error is
+// excused, or comes too soon after the previous one, it does not count, and the
+// second result is false.
 func (a *accountState) countError(
 	r *registration, o Outcome, reply Reply, now time.Time,
 ) (u Update, counts bool) {
@@ -41,6 +42,9 @@ func (a *accountState) countError(
 	// If a disabled registration was tried again, any error disables it again.
 	disable := o == OutcomeFatal || !h.Disabled.IsZero()
 	if !disable {
+		if r.isExcused(reply) {
+			return u, false
+		}
 		u.Failing, counts = r.spaceErrors(now)
 		if !counts {
 			return u, false
@@ -66,6 +70,13 @@ func (a *accountState) countError(
 		u.Cause = words.Cut(reply.Condition, 64)
 	}
 	return u, true
+}
+
+// isExcused reports whether an error for the publish in flight must not bring r
+// closer to being disabled. The tries of one wake-up (Policy.WakeBefore) would
+// disable an idle phone, and a wrong setup would disable all phones.
+func (r *registration) isExcused(reply Reply) bool {
+	return r.pace.Flight().OnlyKeepsSession() || reply.Condition == message.ConditionWrongSetup
 }
 
 // maxErrors returns the number of errors that disable a registration.

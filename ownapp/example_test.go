@@ -60,8 +60,6 @@ func ExampleStart() {
 	// Your Config keeps its Publisher if you also serve ordinary XMPP apps.
 	cfg := push.Config{Host: "example.com", Store: store, Logger: slog.Default()}
 	cfg.Policy.CarryStanzas = true
-	cfg.Policy.MaxErrors = 100
-	cfg.Policy.MaxErrorsUnproven = 100
 	host, _, devices, err := ownapp.Start(own, cfg, push.New)
 	if err != nil {
 		log.Fatal(err)

@@ -103,9 +103,7 @@ func newSetup(vendors http.RoundTripper, store *troubledStore) setup {
 		Holders: store.Holders,
 		Client:  &http.Client{Transport: vendors},
 	}
-	policy := push.Policy{
-		CarryStanzas: true, IncludeBody: true, MaxErrors: 100, MaxErrorsUnproven: 100,
-	}
+	policy := push.Policy{CarryStanzas: true, IncludeBody: true}
 	return setup{own, push.Config{Host: "example.com", Store: store, Policy: policy}}
 }
 

@@ -116,8 +116,6 @@ func run(w io.Writer, logger *slog.Logger) error {
 	own.IncludeSender = true // if Apple and Google may learn who writes to whom
 	cfg.Policy.CarryStanzas = true
 	cfg.Policy.IncludeBody = true // if Apple and Google may read the texts
-	cfg.Policy.MaxErrors = 100    // four days to notice a wrong environment
-	cfg.Policy.MaxErrorsUnproven = 100
 	host, engine, devices, err := ownapp.Start(own, cfg, push.New)
 	if err != nil {
 		return err

@@ -21,6 +21,15 @@ func (b Bundle[S, C]) Class() Class { return b.batches.class() }
 // were withdrawn in flight do not count.
 func (b Bundle[S, C]) Alerts() bool { return b.batches.alerts() }
 
+// OnlyKeepsSession reports whether b has nothing but arrivals of the kind
+// WakeUp.
+func (b Bundle[S, C]) OnlyKeepsSession() bool {
+	hasMore := func(part batch[S, C]) bool {
+		return part.total() > 0 || len(part.stanzas) > 0 || part.updatesCount
+	}
+	return !b.IsEmpty() && !slices.ContainsFunc(b.batches, hasMore)
+}
+
 // HasCall reports whether the stanzas include a call, or the end of a call.
 func (b Bundle[S, C]) HasCall() bool { return b.batches.hasCall() }
 
