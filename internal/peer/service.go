@@ -313,15 +313,16 @@ func ConnectComponent(
 	})
 }
 
-// ConnectSink connects a push service that accepts each publish, and calls got
-// with its node. It reads as little XML as it can, because it shares the
-// processors with the server that it measures.
+// ConnectSink connects a push service that calls got with the node of each
+// publish, and accepts the publish after the given delay. It reads as little
+// XML as it can, because it shares the processors with the server that it
+// measures.
 func ConnectSink(
-	conn net.Conn, domain, secret string, got func(node string),
+	conn net.Conn, domain, secret string, delay time.Duration, got func(node string),
 ) (*PushService, error) {
 	return connect(conn, domain, secret, func(s *PushService) {
 		defer close(s.readEnded)
-		var input, answers []byte
+		var input []byte
 		chunk := make([]byte, 64<<10)
 		for {
 			n, err := conn.Read(chunk)
@@ -331,7 +332,7 @@ func ConnectSink(
 			iqs := bytes.Split(append(input, chunk[:n]...), []byte("</iq>"))
 			last := len(iqs) - 1 // this one is not complete
 			input = iqs[last]
-			answers = answers[:0]
+			var answers []byte
 			for _, iq := range iqs[:last] {
 				id := attr(iq, "<iq", "id")
 				sender := attr(iq, "<iq", "from")
@@ -340,8 +341,11 @@ func ConnectSink(
 				answers = result.Append(answers)
 				got(attr(iq, "<publish", "node"))
 			}
-			if err := s.write(answers); err != nil {
-				return
+			// If a write fails, so does the next read.
+			if delay == 0 {
+				_ = s.write(answers)
+			} else {
+				time.AfterFunc(delay, func() { _ = s.write(answers) })
 			}
 		}
 	})
