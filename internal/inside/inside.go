@@ -87,6 +87,7 @@ func RestoreAccount(name string, p *push.Policy, data []byte) (Account, error) {
 // dispatcher in package push.
 type Dispatcher interface {
 	Update(a door.Account, k push.Key, now time.Time)
+	SetShare(share float64)
 	Stop(ctx context.Context)
 
 	// These methods call the host's code.
