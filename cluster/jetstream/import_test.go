@@ -103,11 +103,12 @@ func TestUnreadableWishes(t *testing.T) {
 	handle(t, n, enable(r.Account))
 }
 
-// Each notification moves an entry to the end of the bucket. Here the entry of
+// Each change moves an entry to the end of the bucket. Here the entry of
 // the nurse escapes the reader several times.
 func TestExportWhileEntriesMove(t *testing.T) {
 	t.Parallel()
 	n := &Node{streams: openStreams(t, restrictedConn(t), 1)}
+	n.partitions = make([]*localPartition, 1)
 	put := func(accounts ...string) {
 		for _, account := range accounts {
 			list := []push.Registration{{Account: account, Key: phone}}
