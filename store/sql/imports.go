@@ -126,7 +126,7 @@ func (p period) union(q period) period {
 
 // importOwner returns the owner of the row for an import at the given time.
 // Owners sort by that time.
-func importOwner(at int64) string { return fmt.Sprintf(" imported %019d", at) }
+func importOwner(at int64) string { return fmt.Sprintf("%s%019d", importRecord, at) }
 
 // recordImport records that registrations which were enabled in the period p
 // are imported now.

@@ -16,7 +16,7 @@ import (
 )
 
 // This file implements push.Leaser, so that processes with one Options.Owner
-// can overlap. engine_handover.go in package push explains the mechanism.
+// can overlap. Package internal/handover explains the mechanism.
 //
 // A shelf is the set of pending notifications with one value in the column
 // owner; see shelfOwner. Who holds a shelf is recorded in a way that shows the
@@ -31,7 +31,7 @@ func (s *Store) Lease(host string) push.Lease {
 	l := &lease{s: s}
 	switch {
 	case s.dialect.name == postgresDialect.name:
-		l.register = newRowRegister(s, host)
+		l.register = newRowRegister(newPostgresLeases(s, host))
 	case s.file != "":
 		l.register = newFileRegister(s, host)
 	default: // the database is in memory
@@ -40,15 +40,12 @@ func (s *Store) Lease(host string) push.Lease {
 	return l
 }
 
-// shelfPrefix begins the owner of all shelves but the first.
-const shelfPrefix = " shelf "
-
 // shelfOwner returns the value of the column owner for a shelf.
 func (s *Store) shelfOwner(shelf int) string {
 	if shelf == 0 {
 		return s.options.Owner
 	}
-	return fmt.Sprint(shelfPrefix, shelf, " ", s.options.Owner)
+	return fmt.Sprint(shelfRecord, shelf, " ", s.options.Owner)
 }
 
 // filledShelves returns the shelves other than 0 that have rows. They need not
@@ -56,23 +53,20 @@ func (s *Store) shelfOwner(shelf int) string {
 func (s *Store) filledShelves(ctx context.Context) (shelves []int, err error) {
 	query := s.fillTables(
 		"SELECT owner FROM {kept} WHERE owner > $1 AND owner < $2 ORDER BY owner LIMIT 1")
-	for owner := shelfPrefix; ; {
-		err := s.db.QueryRowContext(ctx, query, owner, shelfPrefix+afterDigits).Scan(&owner)
+	for owner := shelfRecord; ; {
+		err := s.db.QueryRowContext(ctx, query, owner, shelfRecord+afterDigits).Scan(&owner)
 		if errors.Is(err, sql.ErrNoRows) {
 			return shelves, nil
 		}
 		if err != nil {
 			return nil, err
 		}
-		number, _, _ := strings.Cut(strings.TrimPrefix(owner, shelfPrefix), " ")
+		number, _, _ := strings.Cut(strings.TrimPrefix(owner, shelfRecord), " ")
 		if n, err := strconv.Atoi(number); err == nil && owner == s.shelfOwner(n) {
 			shelves = append(shelves, n)
 		}
 	}
 }
-
-// afterDigits follows all numbers in the order of texts.
-const afterDigits = ":"
 
 // A register records who holds the shelves of one Host and Owner. Each lease has
 // its own view of it.
@@ -220,12 +214,9 @@ func (l *lease) End(ctx context.Context) error {
 	return l.register.end(ctx)
 }
 
-// seedOwner is the owner of the row with push.LeaseStatus.Seed. Its account is
-// empty.
-const seedOwner = " seed"
-
+// readSeed returns the state of the seedRecord.
 func (s *Store) readSeed(ctx context.Context) (seed string, err error) {
-	err = s.db.QueryRowContext(ctx, s.fillTables(selectNote), seedOwner).Scan(&seed)
+	err = s.db.QueryRowContext(ctx, s.fillTables(selectNote), seedRecord).Scan(&seed)
 	return seed, err
 }
 
@@ -234,23 +225,11 @@ func (s *Store) readSeed(ctx context.Context) (seed string, err error) {
 func (l *lease) storeSeed(ctx context.Context) {
 	const insert = "INSERT INTO {kept} (" + keptColumns + ") VALUES ($1, '', $2, '') " +
 		"ON CONFLICT DO NOTHING"
-	if _, err := l.s.execAlone(ctx, insert, seedOwner, []byte(l.seed)); err != nil {
+	if _, err := l.s.execAlone(ctx, insert, seedRecord, []byte(l.seed)); err != nil {
 		return
 	}
 	if seed, err := l.s.readSeed(ctx); err == nil {
 		l.seed = seed
 		l.storesSeed = false
 	}
-}
-
-// execAlone runs a statement once, and returns the number of affected rows. It
-// does not use the writer, where it could wait behind thousands of changes.
-func (s *Store) execAlone(ctx context.Context, query string, args ...any) (int, error) {
-	conn, err := s.db.Conn(ctx)
-	if err != nil {
-		return 0, err
-	}
-	n, err := rowsAffected(conn.ExecContext(ctx, s.fillTables(query), args...))
-	release(conn, err)
-	return n, err
 }

@@ -9,12 +9,10 @@ import (
 	"os"
 	"sync"
 	"syscall"
-
-	"github.com/xmpp-push/push"
 )
 
 // This file finds out whether the holder of a lease still runs on this machine.
-// Behind a pooler, nothing else shows its death before the lease expires.
+// So a server that is killed and started again need not wait for the expiry.
 
 // A process identifies a run of a program. None of its texts has a space.
 type process struct {
@@ -26,30 +24,39 @@ type process struct {
 }
 
 var thisProcess = sync.OnceValue(func() process {
-	machine, _ := os.Hostname()
-	// These two exist only on Linux; see random(4) and namespaces(7).
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	namespace, _ := os.Readlink("/proc/self/ns/pid")
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", machine, boot, namespace))
-	return process{space: fmt.Sprintf("%x", sum[:8]), pid: os.Getpid(), id: rand.Text()}
+	return process{space: spaceOf(os.DirFS("/proc")), pid: os.Getpid(), id: rand.Text()}
 })
+
+// spaceOf returns process.space for the given /proc. Only Linux says enough; see
+// random(4) and namespaces(7). Elsewhere the result is random, because sandboxes
+// and cloned machines can have the same name.
+func spaceOf(proc fs.FS) string {
+	machine, _ := os.Hostname()
+	boot, bootErr := fs.ReadFile(proc, "sys/kernel/random/boot_id")
+	namespace, namespaceErr := fs.ReadLink(proc, "self/ns/pid")
+	if bootErr != nil || namespaceErr != nil {
+		return rand.Text()
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", machine, boot, namespace))
+	return fmt.Sprintf("%x", sum[:8])
+}
 
 func (p process) String() string { return fmt.Sprintf("%s %d %s", p.space, p.pid, p.id) }
 
-// isRunning says whether p is running. That is unknown for another machine. It
-// also counts as unknown for this process, which can outlast its Engines.
-func (p process) isRunning() push.Fact {
+// isDead reports whether p has certainly ended. That is only known if p has run
+// in the same space as this process.
+func (p process) isDead() bool {
 	own := thisProcess()
 	switch {
 	case p.space != own.space, p == own:
-		return push.FactUnknown
+		return false
 	case p.pid == own.pid:
-		return push.FactNo
+		return true
 	}
 	found, err := os.FindProcess(p.pid)
-	if err != nil { // only on Windows
-		return push.FactOf(errors.Is(err, fs.ErrPermission))
+	if err != nil {
+		return false
 	}
 	defer func() { _ = found.Release() }()
-	return push.FactOf(!errors.Is(found.Signal(syscall.Signal(0)), os.ErrProcessDone))
+	return errors.Is(found.Signal(syscall.Signal(0)), os.ErrProcessDone)
 }

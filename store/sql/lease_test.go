@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -219,6 +220,9 @@ func TestOverlapWithThePushServiceUp(t *testing.T) {
 
 func TestRestartAfterAKillDoesNotWait(t *testing.T) {
 	sites(t, func(s site) {
+		if runtime.GOOS != "linux" && s.d.dialect == sqlstore.Postgres {
+			s.t.Skip("only Linux shows that the process is dead")
+		}
 		old := s.start()
 		s.tell(old, "juliet")
 		s.awaitStored(1)
@@ -354,36 +358,58 @@ func TestLeaseOfAFrozenProcessExpires(t *testing.T) {
 	assert.Equal(t, []int{2}, shelves, "after the thaw")
 }
 
-func TestClosedConnectionShowsADeath(t *testing.T) {
+// A pool can close the connection of a heartbeat at any time.
+func TestClosedConnectionShowsNoDeath(t *testing.T) {
 	d := newPostgres(t)
 	db := d.handle(t)
-	db.SetMaxOpenConns(1)
 	s, err := d.tryOpen(db, nil)
 	require.NoError(t, err)
 	newLease(t, s, "example.com")
-	var backend int
-	require.NoError(t, db.QueryRow("SELECT pg_backend_pid()").Scan(&backend))
 	require.NoError(t, db.Close())
-	watcher := d.handle(t)
-	require.Eventually(t, func() bool {
-		row := watcher.QueryRow("SELECT pid FROM pg_stat_activity WHERE pid = $1", backend)
-		return row.Scan(new(int)) != nil
-	}, time.Minute, time.Millisecond)
-	_, shelves := newLease(t, d.open(t, nil), "example.com")
-	assert.Equal(t, []int{0}, shelves)
-}
-
-// A server's own pool can close the connection of a heartbeat at any time. By
-// default, package sql keeps only two idle connections.
-func TestConnectionThatItsPoolClosesShowsNoDeath(t *testing.T) {
-	d := newPostgres(t)
-	db := d.handle(t)
-	db.SetMaxIdleConns(0)
-	s, err := d.tryOpen(db, nil)
-	require.NoError(t, err)
-	newLease(t, s, "example.com")
 	_, shelves := newLease(t, d.open(t, nil), "example.com")
 	assert.Equal(t, []int{1}, shelves)
+}
+
+// Earlier versions read six fields, and look for the connection in the third.
+func TestHeartbeatKeepsItsFormat(t *testing.T) {
+	d := newPostgres(t)
+	newLease(t, d.open(t, nil), "example.com")
+	var state string
+	query := "SELECT state FROM " + d.prefix + "kept WHERE owner LIKE ' lease %'"
+	require.NoError(t, d.handle(t).QueryRow(query).Scan(&state))
+	assert.Regexp(t, `^\d{13} 0 0 \w+ \d+ \w+$`, state)
+}
+
+// Writes hang, as during a restore. The leases of many Hosts must leave
+// connections for the reads that a call needs.
+func TestHangingHeartbeatsLeaveConnections(t *testing.T) {
+	d := newPostgres(t)
+	db := d.handle(t)
+	db.SetMaxOpenConns(8)
+	s, err := d.tryOpen(db, nil)
+	require.NoError(t, err)
+	var leases []push.Lease
+	for i := range 32 {
+		l, _ := newLease(t, s, fmt.Sprint(i, ".example"))
+		leases = append(leases, l)
+	}
+	restore, err := d.handle(t).Begin()
+	require.NoError(t, err)
+	_, err = restore.Exec("LOCK TABLE " + d.prefix + "kept IN SHARE MODE")
+	require.NoError(t, err)
+	var all sync.WaitGroup
+	defer all.Wait()
+	defer restore.Rollback()
+	for _, l := range leases {
+		all.Go(func() { _ = l.End(ctx) })
+	}
+	require.Eventually(t, func() bool { return db.Stats().InUse >= 4 }, time.Minute, time.Millisecond)
+	limited, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	for i := range 20 {
+		_, err = s.List(limited, account(i))
+		require.NoError(t, err)
+	}
 }
 
 func TestRestartOfTheDatabaseShowsNoDeath(t *testing.T) {

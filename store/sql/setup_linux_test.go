@@ -39,11 +39,14 @@ func init() {
 func TestSQLiteWithoutRightToWrite(t *testing.T) {
 	for name, c := range map[string]struct {
 		folder, file os.FileMode
+		readOnly     string // the ending of a further file
 		want         string
 	}{
-		"all rights":         {0o777, 0o666, `^error: <nil>\n$`},
-		"a read-only file":   {0o777, 0o444, `WARN .* right to write .*\nerror: <nil>`},
-		"a read-only folder": {0o555, 0o666, `error: .* right to write to the database's folder`},
+		"all rights":         {0o777, 0o666, "", `^error: <nil>\n$`},
+		"a read-only file":   {0o777, 0o444, "", `WARN .* right to write .*\nerror: <nil>`},
+		"a read-only folder": {0o555, 0o666, "", `error: .* right to write to the database's folder`},
+		"a read-only log":    {0o777, 0o666, "-wal", `WARN .* may not write to .*push.db-wal;`},
+		"a read-only index":  {0o777, 0o666, "-shm", `WARN .* may not write to .*push.db-shm;`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			folder, err := os.MkdirTemp("", "volume") // only its owner can enter t.TempDir
@@ -56,6 +59,9 @@ func TestSQLiteWithoutRightToWrite(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, db.Close())
 			require.NoError(t, os.Chmod(d.where, c.file))
+			if c.readOnly != "" { // SQLite corrects the mode of an empty file
+				require.NoError(t, os.WriteFile(d.where+c.readOnly, []byte{0}, 0o444))
+			}
 			require.NoError(t, os.Chmod(folder, c.folder))
 			defer os.Chmod(folder, 0o700)
 
