@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/xmpp-push/push/internal/hostcall"
 )
 
 // This file enables push. A registration takes effect in memory only after the
@@ -57,8 +59,8 @@ type enableJob struct {
 	ev     PushEnable
 
 	registration Registration
-	resource     uint32         // see markShared
-	before       []Registration // the registrations that the Store had
+	resource     uint32  // see markShared
+	before       reading // the registrations that the Store had
 }
 
 // queueEnable completes and queues j, or refuses it.
@@ -109,7 +111,10 @@ func (j *enableJob) prepare(e *Engine, en *entry) *storeCall {
 }
 
 func (j *enableJob) run(ctx context.Context, e *Engine, _ string) (err error) {
-	j.before, err = e.storeRegistration(ctx, &j.registration, j.resource)
+	read := &hostcall.ReadContext{Context: ctx}
+	j.before.generation = e.feed.generation.Load()
+	j.before.registrations, err = e.storeRegistration(read, &j.registration, j.resource)
+	j.before.unreadable = read.Omitted()
 	return err
 }
 
@@ -118,6 +123,7 @@ func (j *enableJob) run(ctx context.Context, e *Engine, _ string) (err error) {
 // and stores it again. For the argument resource, see markShared.
 func (e *Engine) storeRegistration(ctx context.Context, r *Registration,
 	resource uint32) ([]Registration, error) {
+	e.feed.expectOwn(r, e.now())
 	before, err := e.cfg.Store.Enable(ctx, *r, e.policy.Load().MaxRegistrations)
 	if err != nil {
 		return nil, err
@@ -148,7 +154,7 @@ func (j *enableJob) apply(e *Engine, en *entry, err error) {
 	e.loadRegistrations(en, j.before) // another process may have changed them
 	e.storeHealth.SetUnreadable(en.name, false)
 	e.decideDeferred(en)
-	e.resetHealth(en, j.registration.Key, j.before)
+	e.resetHealth(en, j.registration.Key, j.before.registrations)
 	var d Decision
 	e.applyInBackground(en, j.ev, new(Facts), &d) // with the Store's key
 	en.noteStored(j.registration)
@@ -161,7 +167,7 @@ func (j *enableJob) apply(e *Engine, en *entry, err error) {
 
 // isRepeat reports whether the Store was free to write nothing for j.
 func (j *enableJob) isRepeat(limit int) bool {
-	_, write, _ := Enroll(j.before, j.registration, limit)
+	_, write, _ := Enroll(j.before.registrations, j.registration, limit)
 	return !write
 }
 

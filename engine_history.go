@@ -34,6 +34,9 @@ import (
 // phone has acknowledged. The end of that call is not pushed, and its copy can
 // ring again.
 func (en *entry) isWorthKeeping(now time.Time) bool {
+	if en.Loaded() && len(en.regs) == 0 { // the account may have been erased
+		return false
+	}
 	mayRepeatCall := en.recent.HasCalls() && en.mayHaveQueued(now)
 	return en.hasHistory(now) || en.awaitsAnswer() || mayRepeatCall || en.mayRing(now)
 }

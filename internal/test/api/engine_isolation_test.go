@@ -355,16 +355,18 @@ func TestHowOftenRegistrationsAreRead(t *testing.T) {
 	})
 }
 
-// earlyReader is a Store that asks the Engine to read again after three seconds.
-type earlyReader struct{ Store }
+// A hangingFeed is a Store whose method Changes never answers.
+type hangingFeed struct{ Store }
 
-func (earlyReader) RereadAfter() time.Duration { return 3 * time.Second }
+func (hangingFeed) Changes(ctx context.Context, _ string) ([]FeedEntry, string, error) {
+	<-ctx.Done()
+	return nil, "", ctx.Err()
+}
 
-func (r earlyReader) Unwrap() Store { return r.Store }
+func (f hangingFeed) Unwrap() Store { return f.Store }
 
-// The Store asks for early reads, and then hangs. If only a write hangs, the
-// read waits behind it.
-func TestEarlyReadHardlyDelays(t *testing.T) {
+// The Feed hangs, and so does another method of the Store.
+func TestHangingFeedHardlyDelays(t *testing.T) {
 	for _, method := range []string{"Keep", "List"} {
 		synctest.Test(t, func(t *testing.T) {
 			svc := double.Publisher{Reply: func(context.Context, *Notification) error {
@@ -381,7 +383,7 @@ func TestEarlyReadHardlyDelays(t *testing.T) {
 			})
 			keep(t, store, juliet, phone)
 			e := newEngine(t, Config{
-				Publisher: &svc, Store: earlyReader{store.Full()}, Keep: KeepAll, Policy: undelayed,
+				Publisher: &svc, Store: hangingFeed{store.Full()}, Keep: KeepAll, Policy: undelayed,
 			})
 			handle(t, e, offline("first"))
 			hangs.Store(true)

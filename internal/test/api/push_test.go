@@ -207,7 +207,7 @@ var exportedFuncs = map[string]any{
 	"ParseStanzaFor": ParseStanzaFor, "Internal": Internal,
 
 	"ArchiveID": ArchiveID, "CheckEvent": CheckEvent, "Classify": Classify, "Enroll": Enroll,
-	"Evict": Evict, "FactOf": FactOf, "IsRequest": IsRequest, "New": New,
+	"Evict": Evict, "FactOf": FactOf, "FeedTag": FeedTag, "IsRequest": IsRequest, "New": New,
 	"NewMemoryStore": NewMemoryStore, "ShelfOf": ShelfOf,
 	"Observers":        Observers,
 	"ParseAffiliation": ParseAffiliation, "ParseDisplayed": ParseDisplayed,

@@ -247,11 +247,13 @@ func TestCrowdIsNotStarved(t *testing.T) {
 	})
 }
 
-// A database is a Store that is read again as often as that of package
-// sqlstore. Each read takes a millisecond.
+// A database is a Store in which everything changes all the time. Each read
+// takes a millisecond.
 type database struct{ push.Store }
 
-func (database) RereadAfter() time.Duration { return 3 * time.Second }
+func (database) Changes(context.Context, string) ([]push.FeedEntry, string, error) {
+	return []push.FeedEntry{{}}, "now", nil
+}
 
 func (d database) List(ctx context.Context, account string) ([]push.Registration, error) {
 	time.Sleep(time.Millisecond)
