@@ -81,9 +81,8 @@ func TestActions(t *testing.T) {
 
 		w := s.post("ping", form)
 		assert.Equal(t, 303, w.Code)
-		assert.Equal(t, "account?did=ping&jid=juliet%40example.com", w.Header().Get("Location"))
 		synctest.Wait()
-		assert.Contains(t, s.says(w.Header().Get("Location")), "is waking phone silently")
+		assert.Contains(t, s.says(w.Header().Get("Location")), "silent wake-up of phone")
 		page := s.get("account?view=events&jid=" + juliet).Body.String()
 		assert.Contains(t, page, "wake-up requested")
 		assert.Contains(t, page, "<bdi>phone</bdi> <bdi>woken by night watch</bdi>")
@@ -163,7 +162,7 @@ func TestReviveButton(t *testing.T) {
 		form := url.Values{"service": {appServer}, "cause": {"forbidden"}, "since": {"24h"}}
 		w := s.post("revive", form)
 		require.Equal(t, 303, w.Code)
-		assert.Contains(t, page(w.Header().Get("Location")), "devices of 0 users")
+		assert.Contains(t, page(w.Header().Get("Location")), "No disabled device matched")
 		assert.Contains(t, page(service), "Enable again")
 		s.pages.cfg.ReadOnly = true
 		assert.Equal(t, 403, s.post("revive", form).Code)
@@ -174,7 +173,7 @@ func TestReviveButton(t *testing.T) {
 		w = s.post("revive", form)
 		require.Equal(t, 303, w.Code)
 		assert.Contains(t, page(w.Header().Get("Location")),
-			"The devices of 1 user are enabled again.")
+			"The devices of 1 user were enabled again.")
 		assert.NotContains(t, page(service), "Enable again",
 			"the button must not be shown if no registration is disabled")
 		st, err := s.Inspect(t.Context(), juliet)
@@ -265,7 +264,7 @@ func TestReviveAfterRestart(t *testing.T) {
 			url.Values{"service": {appServer}, "cause": {"item-not-found"}, "since": {"24h"}})
 		require.Equal(t, 303, w.Code)
 		assert.Contains(t, s.says(w.Header().Get("Location")),
-			"The devices of 1 user are enabled again.")
+			"The devices of 1 user were enabled again.")
 	})
 }
 
@@ -339,13 +338,13 @@ func TestUserOfAnotherEngine(t *testing.T) {
 // TestConfirmationNamesDevice switches off one of two devices. The page must
 // say which one, but its address must not contain the device's token.
 func TestConfirmationNamesDevice(t *testing.T) {
-	stolen := push.Key{Service: appServer, Node: "token-4f1c9e2a"}
+	stolen := push.Key{Service: appServer, Node: appleToken}
 	switchOff := func(s *scene) string {
 		s.asleep(juliet, stolen)
 		s.enable(juliet, push.Key{Service: appServer, Node: "other"})
 		form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {stolen.Node}}
 		address := s.post("disable", form).Header().Get("Location")
-		assert.Regexp(s.t, `^account\?did=disable&jid=[^&#]+$`, address)
+		assert.NotContains(s.t, address, appleToken[6:20])
 		return address
 	}
 	synctest.Test(t, func(t *testing.T) {
@@ -361,7 +360,7 @@ func TestConfirmationNamesDevice(t *testing.T) {
 
 		s.enable(juliet, push.Key{Service: appServer, Node: "third"})
 		s.post("disable", url.Values{"jid": {juliet}, "service": {appServer}, "node": {"third"}})
-		assert.Contains(t, s.says(address), "You have switched third off.", "her latest action")
+		assert.Contains(t, s.says(address), "You have switched phone off.", "in another tab")
 
 		s = newScene(t, Config{Pseudonyms: true}, nil)
 		address = switchOff(s)

@@ -74,6 +74,7 @@ type clusterView struct {
 	Figures    []figure        `json:"figures"`
 	Nodes      []nodeView      `json:"nodes"`
 	Partitions []partitionView `json:"partitions"`
+	Losses     []changeView    `json:"losses,omitempty"`
 	Own        int             `json:"owned"`
 	Running    string          `json:"-"` // "2 of 3 nodes are running"
 }
@@ -208,6 +209,13 @@ func (p *Handler) clusterView() *clusterView {
 	}
 	for _, name := range st.Missing {
 		v.Nodes = append(v.Nodes, nodeView{Node: name, State: "missing", Mood: "bad"})
+	}
+	for _, l := range st.Losses {
+		text := phrase("This node lost contact with the node %v.", l.Node)
+		if !l.Back.IsZero() {
+			text.then("It was back at %v.", l.Back)
+		}
+		v.Losses = append(v.Losses, changeView{At: l.At.Round(0).UTC(), Text: text})
 	}
 	for _, pt := range st.Partitions {
 		pt.Err = p.shown().text(pt.Err)

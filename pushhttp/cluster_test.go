@@ -298,7 +298,7 @@ func TestNodeSpeaksForItself(t *testing.T) {
 		"services": {counts},
 		"service?name=" + appServer: {counts, "lately at this node", "Nobody is waiting at this node",
 			"1 device disabled at this node", "the devices of all nodes"},
-		"service?name=other.example":    {"push service at this node"},
+		"service?name=other.example":    {"not been used lately at this node"},
 		"account?jid=" + juliet:         {handled},
 		"account?jid=" + romeo:          {notInCluster, "None is known"},
 		"story?stanza=m9&jid=" + juliet: {handled},

@@ -214,6 +214,8 @@ func traceLines(tw *trace.Writer, name string, lines []line, changes []policyCha
 				Try:    int(l.try),
 				Events: l.events,
 			}))
+		case l.kind == lineHealth:
+			add(l.at(), tw.Health(l.at(), name, l.key, *l.health))
 		case l.kind == lineDrop && l.number == 0 && l.reason == push.ReasonTooOld:
 			add(l.at(), tw.Dropped(l.at(), &trace.Dropped{
 				User:   name,

@@ -105,6 +105,12 @@ func (s *scene) advisesOnce(path string) {
 func (s *randomStory) compareCauses(row shownRow, a shownAnswer) {
 	const long = 5 * time.Second
 	arrived := cmp.Or(s.arrivals[row.ID].at, row.At)
+	assert.WithinDuration(s.t, arrived, row.At, time.Second, row.ID)
+	firstDecided := row.At
+	hasMessage := func(e seenEvent) bool { return slices.Contains(e.ids, row.ID) }
+	if i := slices.IndexFunc(s.events, hasMessage); i >= 0 && !row.Earlier {
+		firstDecided = s.events[i].at
+	}
 	decided := s.lastDecision(a.key(), row.ID, a.At.Add(-replyTime))
 	// previous is the last publish before the decision, and next follows it.
 	var previous, next *seenPublish
@@ -130,8 +136,8 @@ func (s *randomStory) compareCauses(row shownRow, a shownAnswer) {
 		must, may bool
 	}{
 		{words: "not show|busy|slow|started again"},
-		{words: "waited for the database", must: row.At.After(arrived)},
-		{"decided (only|again)", decided.Sub(row.At) >= long, decided.After(row.At)},
+		{words: "waited for the database", must: firstDecided.After(arrived)},
+		{"decided (only|again)", decided.Sub(firstDecided) >= long, decided.After(firstDecided)},
 		{
 			words: `\d tr(y|ies) failed`,
 			must:  slices.ContainsFunc(certain, failed),

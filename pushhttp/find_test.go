@@ -314,7 +314,7 @@ func TestLookUpSpellings(t *testing.T) {
 			"juliet 23:50":                          at(yesterday, "23:50"),
 			"<juliet@example.com>":                  pageURL("account", "jid", juliet),
 			strings.ToUpper(appServer):              pageURL("service", "name", appServer),
-			bareName(tablet):                        pageURL("account", "jid", juliet, "device", appServer+" "+tablet.Node),
+			bareName(tablet):                        pageURL("account", "jid", juliet, "device", deviceKey(tablet)),
 			"…":                                     "",
 			"yesterday":                             "",
 			"juliet@example.com a quarter past two": "",

@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/incident"
+	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/internal/waitfor"
 )
 
 // This file contains what a History counts about all accounts together. The
@@ -26,10 +29,11 @@ type sums struct {
 	// failed. A locked or full database still answers reads.
 	unwritable int64
 
-	services map[string]*service
-	reasons  map[decision]uint64 // since the start
-	changes  []change            // oldest first
-	lastWait int64               // the last time at which a user waited
+	services  map[string]*service
+	reasons   map[decision]uint64 // since the start
+	changes   []change            // oldest first
+	incidents incident.Log
+	lastWait  int64 // the last time at which a user waited
 }
 
 type decision struct {
@@ -50,6 +54,8 @@ type service struct {
 
 	streak streak
 
+	mended  int64  // when the service accepted a notification after the last streak
+	revived bool   // an operator has enabled devices since the latest reply
 	back    int64  // when the service accepted a notification again after trouble
 	trouble string // the trouble in the latest change of the service
 }
@@ -124,6 +130,7 @@ func (s *sums) service(name string, at time.Time) *service {
 		s.services[name] = v
 	}
 	v.used = at.UnixNano()
+	v.revived = false
 	return v
 }
 
@@ -158,6 +165,13 @@ func (s *sums) replied(
 		return
 	case push.OutcomeAccepted:
 		one.accepted = 1
+		if v.streak.fails > 0 {
+			v.mended = at.UnixNano()
+			s.incidents.End(n.Service, at)
+		}
+		if inside.Push.Waited(n)&(waitfor.Outage|waitfor.Turn) != 0 {
+			s.incidents.AddDelayed(n.Service, n.Account, cmp.Or(n.Due, n.Since))
+		}
 		s.accepted(v, at, n.Service)
 	case push.OutcomeTransient, push.OutcomeTooBig:
 		one.retried = 1
@@ -178,6 +192,10 @@ func (s *sums) replied(
 		} else {
 			v.streak.add(at.Add(-took), n.Account, f)
 			s.failed(v, at, n.Service)
+			s.incidents.Add(incident.Failure{
+				Service: n.Service, Account: n.Account, Error: f.error, Text: f.said,
+				Sent: at.Add(-took), Ended: at, IsOutage: v.trouble != "",
+			})
 		}
 	}
 	s.all.add(at, at, &one)

@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"context"
+	"encoding/json"
 	"html"
 	"net/url"
 	"regexp"
@@ -129,7 +130,12 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 			account, service, "gone " + account, "private@rooms.example.net",
 			"private@example.net/private",
 		} {
-			to := s.get("find?q=" + url.QueryEscape(q)).Header().Get("Location")
+			w := s.get("find?q="+url.QueryEscape(q), asData)
+			to := w.Header().Get("Location")
+			var v struct{ Holders []link }
+			if json.Unmarshal(w.Body.Bytes(), &v) == nil && len(v.Holders) == 1 {
+				to = v.Holders[0].To // a node says that it has not searched the others
+			}
 			require.NotEmpty(t, to, q)
 			todo = append(todo, to)
 		}
@@ -178,7 +184,7 @@ func TestPseudonymsOnAllPages(t *testing.T) {
 			}
 			return pressed
 		}
-		assert.Equal(t, 1, press("revive"))
+		assert.Equal(t, 2, press("revive"), "for the service and for the device")
 		off, err := e.Disabled(t.Context(), 10)
 		require.NoError(t, err)
 		assert.Empty(t, off)

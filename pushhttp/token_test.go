@@ -1,9 +1,17 @@
 package pushhttp
 
 import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/token"
@@ -24,12 +32,139 @@ func TestDownloadHasNoWholeToken(t *testing.T) {
 	})
 }
 
-func TestSearchFindsEachFormOfToken(t *testing.T) {
+// search sends the form of a search, and follows the redirects. It returns the
+// last address and its page. No address may have appleToken.
+func (s *scene) search(page string, form url.Values) (address, text string) {
+	s.t.Helper()
+	w := s.post(page, form)
+	for w.Code == http.StatusSeeOther {
+		address = w.Header().Get("Location")
+		assert.NotContains(s.t, strings.ToLower(address), appleToken[24:32])
+		w = s.get(address)
+	}
+	return address, plain(w.Body.String())
+}
+
+func (s *scene) lookUp(q string) (address, text string) {
+	s.t.Helper()
+	return s.search("find", url.Values{"q": {q}})
+}
+
+var applePhone = push.Key{Service: appServer, Node: appleToken}
+
+// tokenForms contains appleToken as people paste it.
+var tokenForms = []string{
+	appleToken, token.Short(appleToken), token.Masked(appleToken), strings.ToUpper(appleToken),
+	"7c1d0f...9e21", "node=7c1d0f…9e21", `"node":"` + appleToken + `",`,
+	"level=WARN msg=disabled account=juliet@example.com node=7c1d0f…9e21",
+	"<7c1d0f3a 9be24468 a1f05c7e 93d2b641 7f08ce55 a3b94d12 e6c07a8f 4b3d9e21>",
+}
+
+func TestTokenLeadsToItsAccounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const nurse = "nurse@example.com"
+		store := push.NewMemoryStore()
+		s := startOn(t, store, failWith(nil))
+		s.enable(juliet, applePhone)
+		s.enable(juliet, phone)
+		s.stop()
+		s = startOn(t, store, failWith(nil))
+		defer s.stop()
+		want := pageURL("account", "jid", juliet, "device", appServer+" "+token.Masked(appleToken))
+		for _, q := range tokenForms {
+			address, _ := s.lookUp(q)
+			assert.Equal(t, want, address, q)
+		}
+		address, _ := s.lookUp(appleToken + " 00:00")
+		assert.Contains(t, address, "at=2000-01-01T00")
+
+		// Only the history knows a device that was removed.
+		s.enable(nurse, applePhone)
+		s.raise(push.PushDisable{Session: push.SessionID{Account: nurse}, Key: applePhone})
+		for _, q := range tokenForms {
+			_, text := s.lookUp(q)
+			assert.Regexp(t, "2 users .*"+juliet+" ?"+nurse, text, q)
+		}
+		_, text := s.with(Config{History: s.History, Pseudonyms: true}).lookUp(appleToken)
+		assert.Contains(t, text, "2 users")
+		assert.NotContains(t, text, "juliet")
+	})
+}
+
+// brokenFinder is a Store that cannot finish a search.
+type brokenFinder struct{ push.Store }
+
+func (brokenFinder) FindNodes(context.Context, string, string, int) ([]push.Registration, error) {
+	return nil, errDatabaseGone
+}
+
+func TestLookUpSaysWhatItCouldNotSearch(t *testing.T) {
+	for want, store := range map[string]push.Store{
+		"cannot search for a token": struct{ push.Store }{push.NewMemoryStore()},
+		"did not finish":            brokenFinder{push.NewMemoryStore()},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startOn(t, store, failWith(nil))
+			defer s.stop()
+			_, text := s.lookUp(appleToken)
+			assert.Contains(t, text, want)
+			s.enable(juliet, applePhone)
+			_, text = s.lookUp(appleToken)
+			assert.Regexp(t, want+".*"+juliet, text)
+		})
+	}
+}
+
+func TestListsAreSearchedByToken(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {
 		s.login("phone", appleToken).Close()
+		s.replies.set(appleToken, errLost)
 		s.write()
-		for _, q := range []string{appleToken, token.Short(appleToken), token.Masked(appleToken)} {
-			assert.Contains(s.t, s.get(pageURL("find", "q", q)).Header().Get("Location"), appleToken)
+		for _, q := range tokenForms {
+			_, text := s.search("devices", url.Values{"q": {q}})
+			assert.Contains(s.t, text, juliet, q)
 		}
 	})
+}
+
+// A host can allow some operators only GET, and a proxy can make each form seem
+// to come from another site.
+func TestSearchIsNoAction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, Config{Authorize: func(r *http.Request) (string, bool) {
+			return "guest", r.Method == http.MethodGet && r.Header.Get("Who") == ""
+		}}, nil)
+		defer s.stop()
+		s.enable(juliet, applePhone)
+		form := url.Values{"q": {appleToken}, "jid": {juliet}, "service": {appServer}}
+		crossSite := func(r *http.Request) { r.Header.Set("Sec-Fetch-Site", "cross-site") }
+		stranger := func(r *http.Request) { r.Header.Set("Who", "stranger") }
+		assert.Equal(t, http.StatusSeeOther, s.post("find", form, crossSite).Code)
+		assert.Equal(t, http.StatusForbidden, s.post("find", form, stranger).Code)
+		assert.Equal(t, http.StatusForbidden, s.post("disable", form).Code)
+	})
+}
+
+// BenchmarkTokenLookUp searches a MemoryStore.
+func BenchmarkTokenLookUp(b *testing.B) {
+	for _, devices := range []int{10_000, 100_000} {
+		store := push.NewMemoryStore()
+		for i := range devices {
+			r := push.Registration{Account: fmt.Sprint(i, "@example.com"), Key: applePhone}
+			r.Node = fmt.Sprintf("%064x", i)
+			_, err := store.Enable(b.Context(), r, 0)
+			require.NoError(b, err)
+		}
+		e, err := push.New(push.Config{Host: "example.com", Store: store, Publisher: failWith(nil)})
+		require.NoError(b, err)
+		p, err := New(Config{Engine: e, Authorize: anybody})
+		require.NoError(b, err)
+		b.Run(fmt.Sprint(devices), func(b *testing.B) {
+			for b.Loop() {
+				v := holdersPage{page: page{Asked: appleToken}}
+				p.findHolders(b.Context(), &v, time.Time{})
+			}
+		})
+		require.NoError(b, e.Close(b.Context()))
+	}
 }

@@ -41,3 +41,19 @@ func TestFindsDeviceByToken(t *testing.T) {
 		assert.NotContains(t, out, "→  publish")
 	}
 }
+
+func TestTokenOfTwoAccounts(t *testing.T) {
+	key := push.Key{Service: "push.example.net", Node: "7c1d0f3a9be24468a1f05c7e93d2b641"}
+	accounts := []string{"juliet@example.com", "nurse@example.com"}
+	w := trace.NewWriter(false)
+	var recording string
+	for _, account := range accounts {
+		enable := push.PushEnable{Session: push.SessionID{Account: account}, Key: key}
+		recording += string(w.Event(time.Unix(1767225600, 0), 0, enable, nil))
+	}
+	status, out, stderr := command(t, recording, "-why", key.Node)
+	assert.Zero(t, status, stderr)
+	for _, account := range accounts {
+		assert.Contains(t, out, account)
+	}
+}

@@ -1,0 +1,321 @@
+package pushhttp
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"regexp"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster"
+	"github.com/xmpp-push/push/internal/incident"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// This file reads the pages after a trouble has ended.
+
+const servicesPage = "service?name=" + appServer
+
+var (
+	errOverloaded = &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+	errLost       = &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+	errBroken     = &push.ReplyError{Type: "cancel", Condition: "internal-server-error"}
+)
+
+type shownIncident struct {
+	Began    time.Time `json:"began_at"`
+	Ended    time.Time `json:"ended_at"`
+	Error    string
+	Users    int `json:"users_affected"`
+	Accounts []link
+}
+
+func (s *scene) incidents() []shownIncident {
+	s.t.Helper()
+	var v struct{ Incidents []shownIncident }
+	s.data(servicesPage, &v)
+	return v.Incidents
+}
+
+// The Engine tries only a few of the users while the service does not answer.
+func TestOutageIsKnownADayLater(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		const users = 120
+		user := func(i int) string { return fmt.Sprintf("u%03d@example.com", i) }
+		for i := range users + 1 {
+			s.enable(user(i), phone)
+		}
+		time.Sleep(time.Hour)
+		began := time.Now()
+		s.replies.set(phone.Node, push.ErrNotReached)
+		for i := range users {
+			s.storeOffline("m", user(i), 2*time.Second)
+		}
+		s.replies.set(phone.Node, nil)
+		repaired := time.Now()
+		time.Sleep(time.Hour)
+		s.storeOffline("m", user(users), aDay)
+
+		all := s.incidents()
+		require.Len(s.t, all, 1)
+		assert.WithinDuration(s.t, began, all[0].Began, 2*time.Second)
+		assert.WithinRange(s.t, all[0].Ended, repaired, repaired.Add(time.Minute))
+		assert.Equal(s.t, notReached, all[0].Error)
+		assert.Equal(s.t, users, all[0].Users)
+		s.shows(servicesPage, "1 Jan 01:00", "120 users", user(0))
+		s.shows(all[0].Accounts[0].To, "late")
+		hiding := s.with(Config{History: s.History, Pseudonyms: true})
+		assert.NotContains(s.t, hiding.says(servicesPage), user(0))
+	})
+}
+
+func TestLostPhonesDisplaceNoIncident(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.enable(juliet, phone)
+		for i := range 3 { // short troubles that follow each other are one incident
+			s.replies.set(phone.Node, errOverloaded)
+			s.storeOffline(fmt.Sprint("m", i), juliet, 2*time.Second)
+			s.replies.set(phone.Node, nil)
+			time.Sleep(10 * time.Minute)
+		}
+		s.replies.set("lost", errLost)
+		for i := range 2 * incident.MaxIncidents {
+			account := fmt.Sprint(i, "@example.com")
+			s.enable(account, push.Key{Service: fmt.Sprint("push", i, ".example"), Node: "lost"})
+			s.storeOffline("m", account, time.Minute)
+		}
+		require.Len(s.t, s.incidents(), 1)
+		assert.Equal(s.t, "wait/resource-constraint", s.incidents()[0].Error)
+		s.readSums(func(all *sums) {
+			kept := all.incidents.Select(func(string) bool { return true })
+			assert.Len(s.t, kept, incident.MaxIncidents)
+		})
+	})
+}
+
+func TestErasedAccountLeavesEachPage(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", appleToken).Close()
+		s.replies.set(appleToken, errLost)
+		s.write()
+		require.NoError(s.t, s.host.SignOut(s.t.Context(), juliet))
+		time.Sleep(23 * time.Hour)
+		s.shows(servicesPage, juliet)
+		time.Sleep(2 * time.Hour)
+		for _, page := range []string{"", servicesPage, "accounts", "devices"} {
+			s.lacks(page, "juliet")
+		}
+		_, text := s.lookUp(appleToken)
+		assert.NotContains(s.t, text, "juliet")
+		assert.Equal(s.t, 1, s.incidents()[0].Users)
+	})
+}
+
+// One phone still waits for its next try when the service works again.
+func TestRecoveredServiceHasNoErrors(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.enable("nurse@example.com", phone)
+		s.storeOffline("n1", "nurse@example.com", time.Second)
+		s.replies.set("token", errOverloaded)
+		s.write()
+		s.replies.set("token", nil)
+		s.shows(servicesPage, "answers with errors")
+		s.storeOffline("n2", "nurse@example.com", 1500*time.Millisecond)
+		s.shows(servicesPage, "1 user is waiting", "accepts notifications again")
+		s.lacks("", "answers with errors")
+	})
+}
+
+func TestOverviewLeadsToUsersAfterQuietHour(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.write()
+		time.Sleep(time.Hour)
+		assert.Contains(s.t, s.get("").Body.String(), accountAt(juliet, time.Time{}))
+	})
+}
+
+// mutedRomeo says that Juliet has muted her chat with Romeo.
+type mutedRomeo struct{}
+
+func (mutedRomeo) Chat(_ context.Context, _, chat string) (info push.ChatInfo, err error) {
+	if chat == "romeo@example.net" {
+		info.Settings = []wishes.ChatSetting{{Notify: wishes.NotifyNever}}
+	}
+	return info, nil
+}
+
+func TestFilterShowsEachSilence(t *testing.T) {
+	onStage(t, push.Config{Chats: mutedRomeo{}}, func(s *stage) {
+		const fromNurse = `type="chat" from="nurse@example.com/a"`
+		c := s.login("phone", "token")
+		s.writeAs(fromNurse, c) // the app is open
+		time.Sleep(time.Hour)
+		c.Close()
+		s.write()
+		s.writeAs(fromNurse)
+		ids := func(query string) (all []string) {
+			var v struct{ Messages []struct{ ID string } }
+			s.data(userPage+query, &v)
+			for _, m := range v.Messages {
+				all = append(all, m.ID)
+			}
+			return all
+		}
+		assert.Equal(s.t, []string{"m3", "m2", "m1"}, ids(""))
+		assert.Equal(s.t, []string{"m2", "m1"}, ids("&only=untold"))
+		assert.Empty(s.t, ids("&only=trouble"))
+		s.shows(userPage+"&only=untold&view=events", "m1", "m2")
+	})
+}
+
+// The page must name the time at which the Engine really tries.
+func TestPageOfDisabledDeviceNamesNextTry(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.replies.set("token", errBroken)
+		for range 30 {
+			s.write()
+			time.Sleep(time.Hour)
+		}
+		var v struct {
+			Devices []struct {
+				RetryFrom time.Time `json:"retry_from"`
+			}
+		}
+		for range 3 {
+			s.data(userPage, &v)
+			time.Sleep(time.Until(v.Devices[0].RetryFrom))
+			s.shows(userPage, "with the next message")
+			s.shows(s.write(), "1 try")
+			s.data(userPage, &v)
+			assert.Greater(s.t, time.Until(v.Devices[0].RetryFrom), 50*time.Minute)
+			s.shows(userPage, "internal-server-error", v.Devices[0].RetryFrom.Format("15:04"))
+			s.lacks(userPage, "switch push off and on")
+		}
+		s.replies.set("token", nil)
+		time.Sleep(time.Until(v.Devices[0].RetryFrom))
+		s.shows(s.write(), "accepted")
+		s.shows(userPage, "Notifications are on for 1 device")
+		s.lacks(servicesPage, "answers with errors", "is disabled")
+		assertReplays(s.t, s.get("trace?jid="+juliet).Body.String())
+	})
+}
+
+// press sends the first form of a page that has the given action.
+func (s *scene) press(page, action string) (next string) {
+	s.t.Helper()
+	form := regexp.MustCompile(`(?s)action="` + action + `">.*?</form>`).FindString(page)
+	values := url.Values{}
+	input := regexp.MustCompile(`name="(\w+)" value="([^"]*)"`)
+	for _, m := range input.FindAllStringSubmatch(form, -1) {
+		values.Set(m[1], m[2])
+	}
+	w := s.post(action, values)
+	require.Equal(s.t, http.StatusSeeOther, w.Code)
+	synctest.Wait()
+	return w.Header().Get("Location")
+}
+
+// The account may have left memory when the operator comes.
+func TestEnableAgainOnUsersPage(t *testing.T) {
+	for _, pause := range []time.Duration{0, 3 * aDay} {
+		onStage(t, push.Config{}, func(s *stage) {
+			s.replies.set(phone.Node, errLost)
+			s.enable("nurse@example.com", phone)
+			s.storeOffline("n", "nurse@example.com", time.Minute)
+			s.login("phone", phone.Node).Close()
+			s.write()
+			s.write()
+			s.replies.set(phone.Node, nil)
+			time.Sleep(pause)
+			s.shows(userPage, "after its next login")
+			s.shows("", "2 devices are disabled")
+
+			page := s.get(userPage).Body.String()
+			s.shows(s.press(page, "revive"), "1 user", "Notifications are on for 1 device")
+			s.shows(s.press(page, "revive"), "No disabled device matched")
+			s.shows("", "1 device is disabled")
+			s.shows(servicesPage, "not been tried since")
+			s.shows(s.write(), "accepted")
+			s.lacks(servicesPage, "not been tried since")
+			assertReplays(s.t, s.get("trace?jid="+juliet).Body.String())
+		})
+	}
+}
+
+// Another program changes the health, and the history lacks the first errors.
+func TestDownloadReplaysEachChangeOfHealth(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := push.NewMemoryStore()
+		s := startOn(t, store, failWith(errBroken))
+		s.enable(juliet, phone)
+		messages := 0
+		write := func(n int) {
+			for range n {
+				messages++
+				s.storeOffline(fmt.Sprint("m", messages), juliet, time.Hour+time.Minute)
+				assertReplays(t, s.get("trace?jid="+juliet).Body.String())
+			}
+		}
+		write(2)
+		s.stop()
+		s = startOn(t, store, failWith(errBroken))
+		defer s.stop()
+		write(20)
+		require.Contains(t, s.says(userPage), "disabled since")
+		_, err := store.Revive(t.Context(), push.Revival{Service: appServer})
+		require.NoError(t, err)
+		write(2)
+		u := push.Update{Disabled: time.Now(), Cause: "gone"}
+		require.NoError(t, store.Update(t.Context(), juliet, phone, u))
+		write(1)
+	})
+}
+
+func TestStalePageTellsNoLie(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", appleToken).Close()
+		page := s.get(userPage).Body.String()
+		switchedOff := s.press(page, "disable")
+		s.shows(switchedOff, "You have switched phone off")
+		s.login("phone", appleToken).Close()
+		s.lacks(switchedOff, "You have switched")
+
+		s.replies.set(appleToken, errLost)
+		s.write()
+		form := url.Values{"jid": {juliet}, "service": {appServer}, "node": {appleToken}}
+		assert.Equal(s.t, http.StatusConflict, s.post("ping", form).Code)
+	})
+}
+
+func TestLinkToUnusedServiceWorks(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.lacks(servicesPage, "Not found")
+	})
+}
+
+// fixedCluster is a Cluster that always has the same status.
+type fixedCluster cluster.Status
+
+func (c fixedCluster) Status() cluster.Status { return cluster.Status(c) }
+
+func TestOverviewSaysWhenNodeWasLost(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		loss := cluster.Loss{Node: "b", At: time.Now().Add(time.Hour)}
+		loss.Back = loss.At.Add(7 * time.Minute)
+		time.Sleep(aDay)
+		nodes := fixedCluster{Node: "a", Nodes: []string{"a", "b"}, Losses: []cluster.Loss{loss}}
+		text := s.with(Config{History: s.History, Cluster: nodes}).says("")
+		assert.Regexp(s.t, `01:00 [^.]* node b\.[^.]*01:07`, text)
+	})
+}

@@ -1,0 +1,93 @@
+package pushhttp
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/token"
+)
+
+// This file finds the accounts of a device token, and keeps tokens out of
+// addresses. An address ends up in a browser's history and a proxy's log.
+
+// searchForm answers the form of a search, which uses POST because its text can
+// be a token. name is the page that shows the result.
+func (p *Handler) searchForm(w http.ResponseWriter, r *http.Request, operator, name string) {
+	r.Body = http.MaxBytesReader(w, r.Body, maxQuery)
+	if r.ParseForm() != nil {
+		p.fail(w, r, badForm.status, operator, badForm.why)
+		return
+	}
+	text := r.PostForm.Get("q")
+	if name != "find" || token.Hide(text) == text {
+		p.redirect(w, name+"?"+changeQuery(r.PostForm, "q", token.Hide(text)).Encode())
+		return
+	}
+	r = r.Clone(r.Context()) // the text can also be an ID, which must stay whole
+	r.URL.RawQuery = r.PostForm.Encode()
+	p.get(w, r, operator, name)
+}
+
+// holdersPage lists the accounts that have or had a token.
+type holdersPage struct {
+	page
+	Holders []link `json:"holders"`
+	// Unsearched says where the token could not be searched.
+	Unsearched string `json:"not_searched,omitempty"`
+}
+
+// findHolders searches the history and the Store for the token v.Asked. Each
+// link selects the device, and the time at unless that is zero.
+func (p *Handler) findHolders(ctx context.Context, v *holdersPage, at time.Time) {
+	pattern := token.Parse(v.Asked)
+	found := make(map[string]push.Key)
+	add := func(account string, k push.Key) {
+		isPseudonym := p.cfg.Pseudonyms && pattern.Matches(p.shown().key(k).Node)
+		if _, known := found[account]; !known && (isPseudonym || pattern.Matches(k.Node)) {
+			found[account] = k
+		}
+	}
+	var rs []push.Registration
+	err := push.ErrNoLister
+	if e, ok := p.cfg.Engine.(push.NodeFinder); ok {
+		rs, err = e.FindNodes(ctx, pattern.Prefix, pattern.Suffix, maxGivenUp)
+	}
+	for _, r := range rs {
+		add(r.Account, r.Key)
+	}
+	p.cfg.History.walk(func(l *line) bool {
+		add(l.account.name, l.key)
+		return true
+	})
+	for _, account := range slices.Sorted(maps.Keys(found)) {
+		user := p.userLink(account)
+		user.To = accountAt(user.Text, at, "device", deviceKey(p.shown().key(found[account])))
+		v.Holders = append(v.Holders, user)
+	}
+	switch {
+	case errors.Is(err, push.ErrNoLister):
+		v.Unsearched = "This server’s database cannot search for a token."
+	case err != nil, len(rs) == maxGivenUp:
+		v.Unsearched = "The search for a token in the database did not finish."
+	case p.cfg.Cluster != nil:
+		v.Unsearched = "The devices of the other nodes were not searched for a token."
+	}
+}
+
+// showHolders leads to the only account of a token, or else lists the accounts.
+func (p *Handler) showHolders(w http.ResponseWriter, r *http.Request, v holdersPage, at time.Time) {
+	switch hidden := token.Hide(v.Asked); {
+	case len(v.Holders) == 1 && v.Unsearched == "":
+		p.redirect(w, v.Holders[0].To)
+	case hidden != v.Asked:
+		p.redirect(w, pageURL("find", "q", hidden, "at", formText(at)))
+	default:
+		v.Live = false // each update would read the whole database
+		p.render(w, r, http.StatusOK, "holders", &v)
+	}
+}
