@@ -15,7 +15,6 @@ import (
 // closed.
 var outbox struct {
 	tasks taskQueue
-	work  sync.WaitGroup // nobody waits for it
 	bytes atomic.Int64
 }
 
@@ -29,7 +28,8 @@ func publishSoon(conn *nats.Conn, subject string, data []byte) {
 		return
 	}
 	outbox.bytes.Add(int64(len(data)))
-	outbox.tasks.enqueue(&outbox.work, func() {
+	var unawaited sync.WaitGroup
+	outbox.tasks.enqueue(&unawaited, func() {
 		_ = conn.Publish(subject, data)
 		outbox.bytes.Add(-int64(len(data)))
 	})
