@@ -92,6 +92,9 @@ func (s *Session) handleAck(h uint32) {
 
 // alive is called when the client has sent something.
 func (s *Session) alive() {
+	if s.restored { // the server repeats the client's presence
+		return
+	}
 	if !s.queue.isCounting() {
 		s.confirm(s.queue.size())
 	}
@@ -154,7 +157,12 @@ func (s *Session) confirm(n int) {
 // that the queue no longer needs.
 func (s *Session) checkQueue(now time.Duration) {
 	q := &s.queue
-	if s.account.isDue(q.dueAt(), now) {
+	switch {
+	case !s.account.isDue(q.dueAt(), now):
+	case s.restored: // the session has moved, but its client has not resumed it
+		q.stopDeadline() // hibernate does nothing if it has moved asleep
+		s.hibernate()
+	default:
 		q.missDeadline()
 		s.check.timedOut()
 		s.reportAll(s.ackDelayed)
@@ -254,6 +262,21 @@ func (s *Session) lastReceived() *push.Received {
 	list := new(push.Received)
 	for _, r := range s.peek().received {
 		list.IDs = append(list.IDs, r.id)
+	}
+	return list
+}
+
+// receivedOrMoved is like lastReceived for a session that moves. Its next node
+// follows the messages of the queue, so they count as received.
+func (s *Session) receivedOrMoved() *push.Received {
+	list := s.lastReceived()
+	if list == nil {
+		return nil
+	}
+	for _, e := range s.queue.all() {
+		if e.message != nil {
+			list.IDs = append(list.IDs, s.ensureID(&e))
+		}
 	}
 	return list
 }

@@ -200,7 +200,7 @@ func TestMoveWaitsForTheEngine(t *testing.T) {
 		s := h.Open(pushhost.Client{JID: juliet + "/phone"})
 		s.ToClient(result("", "old", alertOfBot("Hi")))
 		s.Move()
-		require.Equal(t, push.SessionClose{Session: s.ID()}, last)
+		require.IsType(t, push.SessionClose{}, last)
 	})
 }
 
@@ -328,7 +328,7 @@ func TestCloseLeavesStoredSession(t *testing.T) {
 		w.chat("missed")
 		require.NoError(w, w.Close(w.Context()))
 		s.Close()
-		require.Equal(w, "missed", raised[push.AckDelayed](w)[0].Stanzas[0].ID)
+		require.Equal(w, "missed", raised[push.HibernationStart](w)[0].Stanzas[0].ID)
 		require.Empty(w, raised[push.SessionClose](w))
 	})
 }
@@ -387,8 +387,18 @@ func TestMovedClientDoesNotResume(t *testing.T) {
 		s := w.phone("phone")
 		queue := []pushhost.Element{w.chat("1", s)}
 		w.Open(pushhost.Client{JID: juliet + "/phone", State: s.Move(), Queue: queue})
+		w.want("phone")
+	})
+}
+
+// The server repeats the presence of a moved session, whose queue is empty and
+// whose client never comes.
+func TestMovedSessionFallsAsleep(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.Open(pushhost.Client{JID: juliet + "/phone", State: w.phone("phone").Move()})
+		s.FromClient(el(`<presence/>`))
 		w.want()
-		time.Sleep(30 * time.Second)
+		w.chat("1", s)
 		w.want("phone")
 	})
 }

@@ -42,6 +42,7 @@ type localSession struct {
 	extended   bool       // see push.SessionRestored
 	unadvised  bool       // it has got no Advice since it was hibernated
 	until      time.Time  // HibernationStart.Until
+	since      time.Time  // SessionRestored.Since
 	inRoom     push.Fact  // HibernationStart.InRoom
 	presence   push.Event // the latest SessionPresence, or nil
 	announced  bool       // the log knows the session
@@ -341,6 +342,7 @@ func newRestored(ev push.SessionRestored) *localSession {
 		client:     ev.Client,
 		hibernated: ev.Hibernated,
 		extended:   ev.Extended,
+		since:      ev.Since,
 		until:      ev.Until,
 		inRoom:     ev.InRoom,
 	}
@@ -365,6 +367,7 @@ func (s *localSession) hibernate(ev push.HibernationStart) {
 func (s *localSession) resume() {
 	s.hibernated = false
 	s.extended = false
+	s.since = time.Time{}
 	s.until = time.Time{}
 }
 
@@ -394,7 +397,8 @@ func (l *Local) Advised(a push.Advice) {
 func (s *localSession) restored(account string) push.SessionRestored {
 	ev := push.SessionRestored{
 		Session: push.SessionID{Account: account, ID: s.id}, JID: s.jid, Client: s.client,
-		Hibernated: s.hibernated, Extended: s.extended, Until: s.until, InRoom: s.inRoom,
+		Hibernated: s.hibernated, Extended: s.extended, Since: s.since, Until: s.until,
+		InRoom: s.inRoom,
 	}
 	if s.bound != nil {
 		ev.Bound, ev.IsBound = *s.bound, true
