@@ -6,10 +6,8 @@ import (
 
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp"
-	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/relay"
 )
 
@@ -59,27 +57,4 @@ func attrOf(start xml.StartElement, name string) string {
 		}
 	}
 	return ""
-}
-
-// A publishWaiter is the relay.Waiter for one publish.
-type publishWaiter struct {
-	service jid.JID
-	isIQ    bool
-	// end is called with the result of the publish, for each reply that fits.
-	end func(error)
-}
-
-// Receive accepts a reply that has arrived on another node.
-func (w publishWaiter) Receive(reply relay.Reply) {
-	fits := reply.MayBeIQ
-	if !w.isIQ {
-		fits = reply.MayBeMessage && reply.Error != nil
-	}
-	switch {
-	case !fits, !addr.Same(reply.From, w.service.String()):
-	case reply.Error != nil:
-		w.end((*push.ReplyError)(reply.Error))
-	default:
-		w.end(nil)
-	}
 }
