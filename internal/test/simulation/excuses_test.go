@@ -765,7 +765,7 @@ func (d *device) mayRingRemoved() bool {
 // excuseLostRemoval takes back a removal that the Store still lacks, at a stop
 // that has lost something.
 //
-// Follows: "When the Store fails" in docs/guarantees.md.
+// Follows: promise 12 in docs/guarantees.md.
 func (d *device) excuseLostRemoval(lost loss) {
 	if lost.since != forever && d.isStored() {
 		d.removedAt = forever
@@ -849,8 +849,7 @@ func (u *user) mayWriteWithoutSlot() bool {
 // mayFailClose reports whether Close may return err, because there is no
 // Keeper, or something was in trouble meanwhile.
 //
-// Follows: the comment of Engine.Close, and "When the Store fails" in
-// docs/guarantees.md.
+// Follows: the comment of Engine.Close, and promise 12 in docs/guarantees.md.
 func (s *server) mayFailClose(e *ending, err error) bool {
 	if errors.Is(err, push.ErrMisuse) {
 		return s.process.looksLike(err.Error())
