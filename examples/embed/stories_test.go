@@ -1,0 +1,232 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	tree "github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/peer"
+)
+
+// This file tests what pushtest.Integration leaves out.
+
+const juliet = "juliet@" + domain
+
+// A story has a server, and a push service that replies after a second.
+type story struct {
+	*testing.T
+	*server
+	publishes atomic.Int32
+}
+
+func play(t *testing.T, f func(*testing.T, *story)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &story{T: t}
+		s.startIn(t.TempDir())
+		defer func() { assert.NoError(t, s.stop()) }()
+		f(t, s)
+	})
+}
+
+func (s *story) startIn(dir string) {
+	next := newServer(dir, nil)
+	next.toRemote = func(_ string, stanza []byte) {
+		if iq := parse(stanza); iq.From == domain {
+			s.publishes.Add(1)
+			time.AfterFunc(time.Second, func() { next.fromRemote(iq.reply("result", "").XML()) })
+		}
+	}
+	require.NoError(s, next.start(s.Context()))
+	s.server = next
+}
+
+func (s *story) restart() {
+	require.NoError(s, s.stop())
+	s.startIn(s.dir)
+}
+
+// rings returns the number of publishes since its last call, and in the next
+// two minutes.
+func (s *story) rings() int {
+	time.Sleep(2 * time.Minute)
+	return int(s.publishes.Swap(0))
+}
+
+func logIn(conn net.Conn, name, password, resource string) (*peer.Client, error) {
+	login := peer.Login{Domain: domain, User: name, Password: password, Resource: resource}
+	c, err := peer.Connect(conn, login)
+	if err != nil {
+		return nil, err
+	}
+	return c, c.EnableSM(context.Background())
+}
+
+func (s *story) dial() net.Conn {
+	conn := dial(s.server)
+	s.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+func (s *story) connect(name, resource string) *peer.Client {
+	c, err := logIn(s.dial(), name, "secret", resource)
+	require.NoError(s, err)
+	return c
+}
+
+// phone returns Juliet's phone, which has enabled push.
+func (s *story) phone() *peer.Client {
+	c := s.connect("juliet", "phone")
+	require.NoError(s, c.EnablePush(s.Context(), "push.example.net", "token", ""))
+	return c
+}
+
+// write lets a client send XML, and waits until the server has handled it.
+func (s *story) write(c *peer.Client, text string) {
+	require.NoError(s, c.Raw([]byte(text)))
+	synctest.Wait()
+}
+
+// set sends an IQ, and returns the type of its reply.
+func (s *story) set(c *peer.Client, to, payload string) string {
+	reply, err := c.Ask(s.Context(), `<iq type="set" id="1" to="`+to+`">`+payload+`</iq>`)
+	require.NoError(s, err)
+	return reply.Get("type")
+}
+
+func (s *story) romeoWrites(text string) {
+	synctest.Wait()
+	const format = `<message type="chat" from="romeo@example.net/orchard" to=%q><body>%s</body></message>`
+	s.fromRemote(fmt.Appendf(nil, format, juliet, text))
+}
+
+func (s *story) receives(c *peer.Client, text string) bool {
+	ctx, cancel := context.WithTimeout(s.Context(), time.Second)
+	defer cancel()
+	_, err := c.Receive(ctx, func(e *tree.Element) bool { return peer.BodyOf(e) == text })
+	return err == nil
+}
+
+func TestMute(t *testing.T) {
+	const bookmark = `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
+		`<publish node="urn:xmpp:bookmarks:1"><item id="` + room + `">` +
+		`<conference xmlns="urn:xmpp:bookmarks:1"><extensions>` +
+		`<notify xmlns="urn:xmpp:notification-settings:1"><%s/></notify>` +
+		`</extensions></conference></item></publish></pubsub>`
+	play(t, func(t *testing.T, s *story) {
+		s.phone().Close()
+		nurse := s.connect("nurse", "laptop")
+		s.write(nurse, join)
+		for _, step := range []struct {
+			setting string
+			rings   int
+		}{{"always", 1}, {"never", 0}, {"always", 1}} {
+			laptop := s.connect("juliet", "laptop")
+			s.write(laptop, join)
+			require.Equal(t, "result", s.set(laptop, juliet, fmt.Sprintf(bookmark, step.setting)))
+			laptop.Close()
+			s.write(nurse, line)
+			assert.Equal(t, step.rings, s.rings(), step.setting)
+		}
+	})
+}
+
+const (
+	join  = `<presence to="` + room + `/anybody"/>`
+	leave = `<presence to="` + room + `/anybody" type="unavailable"/>`
+	line  = `<message type="groupchat" to="` + room + `"><body>Hi all</body></message>`
+	query = `<query xmlns="urn:xmpp:mam:2"/>`
+)
+
+func TestRoom(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone, laptop, nurse := s.phone(), s.connect("juliet", "laptop"), s.connect("nurse", "laptop")
+		s.write(nurse, join+line)
+		assert.Equal(t, "error", s.set(phone, room, query), "she is no member yet")
+		phone.Close()
+		s.write(laptop, join+line)
+		assert.Zero(t, s.rings(), "her own line")
+		s.write(laptop, leave)
+		s.write(nurse, line)
+		assert.Equal(t, 1, s.rings(), "none of her clients is in the room")
+		phone = s.phone()
+		assert.Equal(t, "result", s.set(phone, room, query))
+		assert.True(t, s.receives(phone, "Hi all"))
+	})
+}
+
+// The phone is connected at the first stop. At the second, its alert awaits the
+// reply.
+func TestRestart(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		s.romeoWrites("one")
+		synctest.Wait()
+		s.restart()
+		assert.Zero(t, s.rings(), "the phone has acknowledged the message")
+		s.romeoWrites("two")
+		s.restart()
+		assert.Equal(t, 1, s.rings())
+		phone, err := phone.Resume(s.dial())
+		require.NoError(t, err)
+		assert.True(t, s.receives(phone, "two"))
+		s.romeoWrites("three")
+		assert.Zero(t, s.rings(), "the app is open")
+	})
+}
+
+func TestSessionEnds(t *testing.T) {
+	for name, end := range map[string]func(*story){
+		"in time": func(*story) { time.Sleep(resumeTime) },
+		"with a full queue": func(s *story) {
+			for range maxQueue {
+				s.fromRemote([]byte(`<presence from="romeo@example.net" to="` + juliet + `"/>`))
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(t *testing.T, s *story) {
+				// A Store that is polled for three days would slow the test down.
+				require.NoError(t, s.host.Close(t.Context()))
+				s.host = nil
+				phone := s.connect("juliet", "phone")
+				phone.Abandon()
+				s.romeoWrites("one")
+				s.rings()
+				withSession(s.server, phone.JID, func(x *session) { assert.Nil(t, x.conn, "it is silent") })
+				end(s)
+				_, err := phone.Resume(s.dial())
+				assert.Error(t, err)
+			})
+		})
+	}
+}
+
+func TestSignOut(t *testing.T) {
+	const change = `<query xmlns="jabber:iq:register"><password>new</password></query>`
+	play(t, func(t *testing.T, s *story) {
+		stolen := s.phone()
+		stolen.Drop()
+		login := peer.Login{Domain: domain, User: "juliet", Password: "secret", Resource: "tablet"}
+		unfinished, err := peer.Connect(s.dial(), login)
+		require.NoError(t, err)
+
+		assert.Equal(t, "result", s.set(s.connect("juliet", "laptop"), domain, change))
+		assert.Error(t, unfinished.EnableSM(t.Context()), "a login that began before")
+		s.romeoWrites("one")
+		assert.Zero(t, s.rings())
+		_, err = stolen.Resume(s.dial())
+		assert.Error(t, err)
+		_, err = logIn(s.dial(), "juliet", "secret", "phone")
+		assert.Error(t, err)
+		_, err = logIn(s.dial(), "juliet", "new", "laptop")
+		assert.NoError(t, err)
+	})
+}
