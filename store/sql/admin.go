@@ -98,10 +98,8 @@ func (s *Store) whereClause(ctx context.Context, f Filter) (string, []any, error
 // can be used while servers run. It deletes page by page, and keeps a
 // registration that is enabled again meanwhile.
 //
-// Other nodes are notified in the same way as after a change by an Engine.
-// Engines of this process are not notified: call Engine.Refresh for accounts
-// that they may have in memory. If Purge fails, the rows of earlier pages have
-// already been deleted. To delete everything about one account, use Remove.
+// If Purge fails, the rows of earlier pages have already been deleted. To
+// delete everything about one account, use Remove.
 func (s *Store) Purge(ctx context.Context, f Filter) (deleted int, err error) {
 	if f == (Filter{}) {
 		return 0, ErrFilter
@@ -123,8 +121,7 @@ func (s *Store) Purge(ctx context.Context, f Filter) (deleted int, err error) {
 var _ push.Reviver = (*Store)(nil)
 
 // Revive implements push.Reviver. It changes the rows page by page and can be
-// used while servers run. Other nodes are notified in the same way as after a
-// change by an Engine.
+// used while servers run.
 func (s *Store) Revive(ctx context.Context, r push.Revival) (accounts []string, err error) {
 	statement := `UPDATE {registrations}
 		SET errors = 0, refusals = 0, failing = 0, disabled = 0, cause = ''

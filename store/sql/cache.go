@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/hostcall"
 )
 
 // cache holds the registrations of recently read accounts, including accounts
@@ -22,7 +23,7 @@ type cacheShard struct {
 	entries map[string]*cacheEntry
 	ring    cacheEntry // root of a ring of all entries; ring.next is the most recently used one
 	size    int
-	// changes counts the calls of forget and forgetAll, so that put ignores
+	// changes counts the removals of changed accounts, so that put ignores
 	// data that was read before a change.
 	changes uint64
 }
@@ -30,14 +31,16 @@ type cacheShard struct {
 type cacheEntry struct {
 	next, prev *cacheEntry
 	account    string
+	tag        uint32 // the result of push.FeedTag
 	listing
 }
 
 // listing is the result of reading an account.
 type listing struct {
 	registrations []push.Registration
-	unreadable    error     // the result of unreadableError
-	readAt        time.Time // when the read began
+	unreadable    error          // the result of unreadableError
+	omitted       []hostcall.Key // the rows that cannot be read
+	readAt        time.Time      // when the read began
 }
 
 // newCache returns a cache for about size accounts, or nil if size is negative.
@@ -92,14 +95,9 @@ func (c *cache) ticket(account string) uint64 {
 	return s.changes
 }
 
-// put caches a copy of rs, unless the account may have changed since ticket was
+// put caches a copy of l, unless the account may have changed since ticket was
 // called.
-func (c *cache) put(account string, rs []push.Registration, readAt time.Time, ticket uint64) {
-	c.putListing(account, listing{registrations: rs, readAt: readAt}, ticket)
-}
-
-// putListing is like put, but also caches that the account is unreadable.
-func (c *cache) putListing(account string, l listing, ticket uint64) {
+func (c *cache) put(account string, l listing, ticket uint64) {
 	if c == nil {
 		return
 	}
@@ -116,7 +114,7 @@ func (c *cache) putListing(account string, l listing, ticket uint64) {
 	if len(s.entries) >= s.size {
 		s.remove(s.ring.prev)
 	}
-	e := &cacheEntry{account: account, listing: l}
+	e := &cacheEntry{account: account, tag: push.FeedTag(account), listing: l}
 	s.entries[account] = e
 	s.push(e)
 }
@@ -134,6 +132,35 @@ func (c *cache) forget(account string) {
 		s.remove(e)
 	}
 }
+
+// forgetChanged removes the accounts that the entries of the log concern.
+func (c *cache) forgetChanged(entries []push.FeedEntry) {
+	if c == nil || len(entries) == 0 {
+		return
+	}
+	hasChanged := make(map[uint32]bool, len(entries))
+	for _, e := range entries {
+		hasChanged[e.Tag] = true
+	}
+	if hasChanged[0] {
+		c.forgetAll()
+		return
+	}
+	for i := range c.shards {
+		s := &c.shards[i]
+		s.mu.Lock()
+		s.changes++
+		for _, e := range s.entries {
+			if hasChanged[e.tag] {
+				s.remove(e)
+			}
+		}
+		s.mu.Unlock()
+	}
+}
+
+// ForgetAll empties the cache.
+func (s *Store) ForgetAll() { s.cache.forgetAll() }
 
 // forgetAll removes all accounts.
 func (c *cache) forgetAll() {

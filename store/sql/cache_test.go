@@ -28,7 +28,7 @@ func TestCacheAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCache(100, time.Minute)
 		ticket := c.ticket("a")
-		c.put("a", nil, time.Now(), ticket)
+		c.put("a", listing{readAt: time.Now()}, ticket)
 		time.Sleep(time.Minute)
 		if _, ok := c.get("a"); !ok {
 			t.Error("the entry expired too early")
@@ -46,7 +46,7 @@ func TestCacheAgeIncludesQuery(t *testing.T) {
 		ticket := c.ticket("a")
 		read := time.Now()
 		time.Sleep(30 * time.Second) // a slow database
-		c.put("a", nil, read, ticket)
+		c.put("a", listing{readAt: read}, ticket)
 		time.Sleep(31 * time.Second)
 		if _, ok := c.get("a"); ok {
 			t.Error("the entry did not expire a minute after the query had begun")
@@ -62,7 +62,7 @@ func TestCachePutAfterChange(t *testing.T) {
 		c := newCache(100, time.Hour)
 		ticket := c.ticket("a")
 		change(c)
-		c.put("a", cached("a"), time.Now(), ticket)
+		c.put("a", listing{registrations: cached("a"), readAt: time.Now()}, ticket)
 		if _, ok := c.get("a"); ok {
 			t.Errorf("%s: put stored data that was read before the change", name)
 		}
@@ -74,7 +74,7 @@ func TestCacheSize(t *testing.T) {
 	c := newCache(size, time.Hour)
 	put := func(account string) {
 		if _, ok := c.get(account); !ok {
-			c.put(account, nil, time.Now(), c.ticket(account))
+			c.put(account, listing{readAt: time.Now()}, c.ticket(account))
 		}
 	}
 	for i := range 20 * size {
@@ -111,7 +111,7 @@ func TestCacheConcurrent(t *testing.T) {
 				account := fmt.Sprint((g + i) % 50)
 				switch rs, ok := c.get(account); {
 				case !ok:
-					c.put(account, cached(account), time.Now(), c.ticket(account))
+					c.put(account, listing{registrations: cached(account), readAt: time.Now()}, c.ticket(account))
 				case len(rs) != 1 || rs[0].Account != account ||
 					rs[0].Options[1].Values[0] != "3f2a9c0d7be14e55":
 					t.Errorf("got %+v for %s", rs, account)
@@ -132,8 +132,8 @@ func TestCacheConcurrent(t *testing.T) {
 
 func TestCacheAllocations(t *testing.T) {
 	c := newCache(100, time.Minute)
-	c.put("nobody", nil, time.Now(), 0)
-	c.put("somebody", cached("somebody"), time.Now(), 0)
+	c.put("nobody", listing{readAt: time.Now()}, 0)
+	c.put("somebody", listing{registrations: cached("somebody"), readAt: time.Now()}, 0)
 	for account, want := range map[string]float64{"nobody": 0, "somebody": 3} {
 		if got := testing.AllocsPerRun(100, func() { c.get(account) }); got != want {
 			t.Errorf("%s: %v allocations, want %v", account, got, want)
@@ -155,7 +155,7 @@ func BenchmarkCache(b *testing.B) {
 			runtime.GC()
 			runtime.ReadMemStats(&before)
 			for _, name := range names {
-				c.put(name, cached(name)[:n], time.Now(), c.ticket(name))
+				c.put(name, listing{registrations: cached(name)[:n], readAt: time.Now()}, c.ticket(name))
 			}
 			runtime.GC()
 			runtime.ReadMemStats(&after)
@@ -179,7 +179,7 @@ func TestCachePutAgain(t *testing.T) {
 	c := newCache(16*4, time.Hour)
 	for i := range 1000 {
 		account := fmt.Sprint(i % 3)
-		c.put(account, cached(account), time.Now(), c.ticket(account))
+		c.put(account, listing{registrations: cached(account), readAt: time.Now()}, c.ticket(account))
 	}
 	n := 0
 	for i := range c.shards {

@@ -1,12 +1,9 @@
 package sqlstore_test
 
 import (
-	"context"
 	"log/slog"
 	"runtime"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,8 +15,6 @@ import (
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/store/sql"
-	"github.com/xmpp-push/push/store/sql/postgres"
-	"github.com/xmpp-push/push/store/sql/sqlite"
 )
 
 // lockedOut is a server that lacks the key for the only device of account(0).
@@ -84,6 +79,9 @@ func TestBadKeyIsReported(t *testing.T) {
 			t.Run(key+"/"+reader, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					l := newLockedOut(t, keys)
+					l.handle(offlineMessage(1)) // an Engine's first call of Changes empties the cache
+					l.reads = nil
+					queries := l.store.Stats().Queries
 					read(l)
 					assert.Equal(t, push.ReasonNoRegistration, l.handle(offlineMessage(0)).Reason)
 					require.Len(t, l.reads, 1)
@@ -92,7 +90,7 @@ func TestBadKeyIsReported(t *testing.T) {
 					assert.Regexp(t, "cannot be read.*key.*k1", l.log.String())
 					assert.NotContains(t, l.log.String(), "token")
 					assert.Zero(t, l.Store(), "the database works")
-					assert.EqualValues(t, 1, l.store.Stats().Queries)
+					assert.Equal(t, queries+1, l.store.Stats().Queries)
 				})
 			})
 		}
@@ -211,82 +209,4 @@ func TestCorruptOutsideTransactions(t *testing.T) {
 			t.Errorf("the row was reported %d times, want once", n+1)
 		}
 	})
-}
-
-// TestListenerChangedFails uses a Changed that fails. The Listener must
-// continue.
-func TestListenerChangedFails(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a connection to be opened again")
-	}
-	t.Parallel()
-	for how, fault := range map[string]func(){"panics": func() {
-		panic("the host's")
-	}, "exits": runtime.Goexit} {
-		t.Run(how, func(t *testing.T) {
-			d := newSQLite(t)
-			here, there := d.open(t, nil), d.open(t, nil)
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-			told := make(chan struct{}, 10)
-			l := sqlite.Listener{Store: here, Changed: func(context.Context, string) {
-				told <- struct{}{}
-				fault()
-			}}
-			go func() { _ = l.Run(ctx) }()
-			// The Listener misses what is announced before it has started.
-			deadline := time.After(time.Minute)
-			for calls := 0; calls < 2; {
-				require.NoError(t, there.Announce(ctx))
-				select {
-				case <-told:
-					calls++
-				case <-time.After(200 * time.Millisecond):
-				case <-deadline:
-					t.Fatal("Changed was not called")
-				}
-			}
-		})
-	}
-}
-
-// TestListenerProblemFails uses a Problem that fails while a Listener cannot
-// connect. The Listener must try again, and other Listeners must not notice.
-func TestListenerProblemFails(t *testing.T) {
-	for how, fault := range map[string]func(){
-		"panics": func() { panic("the host's") }, "exits": runtime.Goexit, "hangs": func() {
-			time.Sleep(time.Hour)
-		},
-	} {
-		t.Run(how, func(t *testing.T) {
-			s := newSQLite(t).open(t, nil)
-			synctest.Test(t, func(t *testing.T) {
-				ctx, cancel := context.WithCancel(t.Context())
-				var told atomic.Int32
-				l := postgres.Listener{URL: "postgres:///push?host=/dev/null", Store: s,
-					Problem: func(error) {
-						if told.Add(1) == 1 {
-							fault()
-						}
-					}}
-				var toldOther atomic.Int32
-				other := postgres.Listener{URL: l.URL, Store: s, Problem: func(error) {
-					toldOther.Add(1)
-				}}
-				var ended sync.WaitGroup
-				ended.Go(func() { _ = l.Run(ctx) })
-				ended.Go(func() { _ = other.Run(ctx) })
-				time.Sleep(2 * time.Hour)
-				cancel()
-				ended.Wait()
-				if told.Load() < 2 {
-					t.Error("the Listener did not try again after Problem had failed")
-				}
-				if n := toldOther.Load(); n < 1000 {
-					t.Errorf(
-						"another Listener reported %d problems in two hours, want at least 1000", n)
-				}
-			})
-		})
-	}
 }

@@ -67,6 +67,12 @@ func needsConnection(err error) bool { return isReadOnlyError(err) || sqlState(e
 // server is a standby, or has become a standby.
 func isReadOnlyError(err error) bool { return sqlState(err) == "25006" }
 
+// isSQLiteFull reports whether SQLite has undone a change because its file
+// cannot grow (SQLITE_FULL).
+func isSQLiteFull(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "database or disk is full")
+}
+
 // isCharacterError reports whether PostgreSQL refused a text because of NUL,
 // invalid UTF-8, or a character that the database's encoding lacks.
 func isCharacterError(err error) bool {

@@ -43,17 +43,17 @@ type Dialect struct {
 	// hasAdvisoryLocks is set if lockAccounts locks single accounts and not
 	// the whole database.
 	hasAdvisoryLocks bool
-	// beforeCommit, if set, is the last statement before the commit.
-	beforeCommit string
-	// notifyFormat, if set, is a format string that extends a statement so
-	// that it also notifies the other nodes. The statement must return the
-	// accounts of the changed rows. The arguments of the format string are the
-	// statement and the numbers of two SQL parameters: the channel, and the
-	// ID of this Store.
-	notifyFormat string
-	// countDeleted is an expression that grows when registrations are deleted,
-	// if the database has one.
-	countDeleted string
+	// triggers contains the statements that add the log of changes.
+	triggers string
+	// findTriggers is a query that returns 0 unless the log and its triggers
+	// work. Otherwise it returns a number that changes if they are added anew.
+	// $1 is the prefix of the tables.
+	findTriggers string
+	// findPlace is a query for a text that says which rows the log has now.
+	findPlace string
+	// selectLog is a query for the rows that the log has got between the places
+	// $1 and $2. If some may have been trimmed, it adds a row with the tag 0.
+	selectLog string
 	// blockWriters, if set, is a statement that blocks other writers while
 	// Store.Replace replaces all rows.
 	blockWriters string
@@ -95,8 +95,14 @@ var sqliteDialect = Dialect{
 	hasIndex: `SELECT count(*) FROM sqlite_master
 		WHERE type = 'index' AND name = ?1 AND tbl_name = ?2`,
 	// This statement deletes nothing, but locks the database for other writers.
-	lockAccounts:      "DELETE FROM {registrations} WHERE account = ''",
-	countDeleted:      "0",
+	lockAccounts: "DELETE FROM {registrations} WHERE account = ''",
+	triggers:     sqliteTriggers,
+	findTriggers: `SELECT iif(count(*) = 6, (SELECT schema_version FROM pragma_schema_version), 0)
+		FROM sqlite_master WHERE name IN (?1 || 'changes', ?1 || 'log_change',
+			?1 || 'log_change_body', ?1 || 'log_insert', ?1 || 'log_delete', ?1 || 'log_update')`,
+	findPlace: "SELECT coalesce(max(id), 0) FROM {changes}",
+	selectLog: `SELECT tag, enabled FROM {changes} WHERE id > $1 AND id <= $2
+		UNION ALL SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM {changes} WHERE id = $1)`,
 	equalOrNull:       "IS",
 	rowsPerInsert:     1,
 	maxTransactions:   1,
@@ -133,14 +139,27 @@ var postgresDialect = Dialect{
 		SELECT account FROM patience, json_array_elements_text($2::json) AS account
 		WHERE NOT pg_try_advisory_xact_lock(hashtextextended($1 || account, 0))`,
 	hasAdvisoryLocks: true,
-	// If a transaction sends notices, PostgreSQL takes a global lock for
-	// its commit. It holds this lock until the log is written to disk and
-	// to the standby (PreCommit_Notify in src/backend/commands/async.c).
-	// lock_timeout would apply to this lock too, so turn it off.
-	beforeCommit: "SET LOCAL lock_timeout = 0",
-	notifyFormat: `WITH changed AS (%s) SELECT * FROM changed
-		WHERE pg_notify($%d, $%d || ' ' || account) IS NOT NULL`,
-	countDeleted: "pg_stat_get_tuples_deleted('{registrations}'::regclass)",
+	triggers:         postgresTriggers,
+	findTriggers: `SELECT CASE WHEN count(*) = 3 THEN max(oid::bigint) ELSE 0 END
+		FROM pg_catalog.pg_trigger WHERE tgrelid = to_regclass($1::text || 'registrations')
+		AND tgfoid = to_regproc($1::text || 'log_change') AND tgenabled IN ('O', 'A')
+		AND has_table_privilege(to_regclass($1::text || 'changes'), 'SELECT')`,
+	// Transactions do not commit in the order of their numbers. So a place is a
+	// snapshot: all transactions before xmin had ended, none from xmax on had,
+	// and xip lists the running ones in between (see "Transaction ID and
+	// Snapshot Information Functions" in the manual). If xmax has gone back, a
+	// standby or a backup has replaced the server.
+	findPlace: "SELECT txid_current_snapshot()::text",
+	selectLog: `SELECT tag, enabled FROM {changes}
+		WHERE txid_visible_in_snapshot(txid, $2::text::txid_snapshot) AND (
+			txid BETWEEN txid_snapshot_xmax($1::text::txid_snapshot)
+				AND txid_snapshot_xmax($2::text::txid_snapshot)
+			OR txid = ANY (ARRAY(SELECT txid_snapshot_xip($1::text::txid_snapshot))))
+		UNION ALL SELECT 0, 0
+		FROM (SELECT $1::text::txid_snapshot AS earlier, $2::text::txid_snapshot AS later) AS places
+		WHERE txid_snapshot_xmax(later) < txid_snapshot_xmax(earlier)
+			OR (SELECT min(txid) FROM {changes})
+				BETWEEN txid_snapshot_xmin(earlier) + 1 AND txid_snapshot_xmax(later)`,
 	blockWriters: "LOCK TABLE {registrations}, {kept} IN SHARE ROW EXCLUSIVE MODE",
 	// The times of a statement and of the transaction grow with the table, so
 	// they have no limit, as in pg_dump. The other limits still release the

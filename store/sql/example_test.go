@@ -85,8 +85,8 @@ func ExampleStore_Purge() {
 	// Output: 0 <nil>
 }
 
-// Several nodes share a PostgreSQL database. Each one listens for changes by
-// the others, and has a name that stays the same after a restart.
+// Several nodes share a PostgreSQL database. Each one has a name that stays the
+// same after a restart.
 func ExampleStore_cluster() {
 	run := func(ctx context.Context, url, node string, publisher push.Publisher) error {
 		db, err := postgres.Open(url)
@@ -105,15 +105,8 @@ func ExampleStore_cluster() {
 			return err
 		}
 		defer engine.Close(context.WithoutCancel(ctx))
-		changed := func(ctx context.Context, account string) {
-			if account == "" {
-				_ = engine.RefreshAll(ctx)
-				return
-			}
-			_ = engine.Refresh(ctx, account) // errors are logged
-		}
-		listener := postgres.Listener{URL: url, Store: store, Changed: changed}
-		return listener.Run(ctx)
+		<-ctx.Done() // the server runs
+		return nil
 	}
 	_ = run
 }

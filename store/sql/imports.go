@@ -14,9 +14,9 @@ import (
 
 // Import stores registrations from another server, in one transaction. If s
 // already has one of them, Import replaces it only by one that was enabled
-// later. Import does not limit the registrations of an account. Processes that
-// listen for changes read everything again, including this one. So do not call
-// Import for each user. For Filter.Before, the import counts as use.
+// later. Import does not limit the registrations of an account. For
+// Filter.Before, the import counts as use. Each call stores a record of its
+// time, so do not call Import for each user.
 func (s *Store) Import(ctx context.Context, rs []push.Registration) error {
 	defer s.ForgetAll()
 	source := func(yield func(push.Registration, error) bool) {
@@ -81,10 +81,7 @@ func (s *Store) importAll(ctx context.Context, t *tx,
 		}
 		enabled = enabled.union(period{nanos(r.Enabled), nanos(r.Enabled)})
 	}
-	if err := recordImport(ctx, t, enabled); err != nil {
-		return err
-	}
-	return s.announce(ctx, t)
+	return recordImport(ctx, t, enabled)
 }
 
 func (s *Store) importOne(ctx context.Context, t *tx, query string, r push.Registration) error {

@@ -88,8 +88,9 @@ func TestKeptIsEncrypted(t *testing.T) {
 		}
 		s := open("a", keyring("k1", "k1"))
 		mustKeep(t, open("b", keyring("k1", "k1")), account(0), "of another")
-		// Reseal must not count the row that Announce writes on SQLite.
-		require.NoError(t, s.Announce(ctx))
+		// Reseal must not count this row, which an older pushstore writes.
+		d.exec(t, "INSERT INTO "+d.prefix+"kept SELECT ' changed', '', state, '' FROM "+
+			d.prefix+"kept LIMIT 1")
 		got, err := s.Reseal(ctx)
 		assert.NoError(t, err)
 		assert.Equal(t, n, got, "Reseal without an earlier key")

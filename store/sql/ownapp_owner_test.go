@@ -15,8 +15,7 @@ import (
 	"github.com/xmpp-push/push/store/sql"
 )
 
-// This file tests a phone whose next user registers at another Host. There is
-// neither a Listener nor a call of Announce.
+// This file tests a phone whose next user registers at another Host.
 
 // acceptingVendor accepts each request, and opens no connection.
 type acceptingVendor struct{}

@@ -88,7 +88,7 @@ func (s *Store) resealPage(ctx context.Context, p span) (resealed, unreadable in
 }
 
 // resealKept is the part of Reseal for pending notifications. It encrypts the
-// rows of all owners, except for the row of Announce, which has no account.
+// rows of all owners, except for the Store's own, which have no account.
 func (s *Store) resealKept(ctx context.Context) (resealed, unreadable int, err error) {
 	const outdated = `(owner, account) > ($1, $2) AND key_id <> $3 AND account <> ''
 		ORDER BY owner, account`

@@ -1,18 +1,14 @@
 package sqlstore_test
 
 import (
-	"context"
 	"database/sql"
-	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/url"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -20,9 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/internal/test/double"
-	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/store/sql"
-	"github.com/xmpp-push/push/store/sql/postgres"
 )
 
 // This file tests what an operator meets at the set-up or restart of a database.
@@ -33,39 +27,9 @@ func TestSettingsOfPgxpool(t *testing.T) {
 	d := other
 	d.where += "&pool_max_conns=1&pool_max_conn_lifetime=1h"
 	s := d.open(t, nil)
-	heard := listen(t, d, s)
 	mustEnable(t, other.open(t, nil), registration(account(0), "n1", 0), 5)
-	want(t, heard, account(0))
 	mustEnable(t, s, registration(account(0), "n2", 0), 5)
 	assert.Len(t, mustList(t, s, account(0)), 2)
-}
-
-func TestListenerHidesPassword(t *testing.T) {
-	d := newPostgres(t)
-	ctx, report := context.WithCancelCause(ctx)
-	defer report(nil)
-	l := postgres.Listener{
-		URL:   "postgres://" + hostOf(t, d.where).Host + "/Tybalt@db/push?user=postgres",
-		Store: d.open(t, nil), Problem: report,
-	}
-	err := l.Run(ctx)
-	assert.ErrorContains(t, err, "cannot parse the URL")
-	assert.NotContains(t, err.Error(), "Tybalt")
-}
-
-func TestListenerWarnsOnceInTenSeconds(t *testing.T) {
-	s := newSQLite(t).open(t, nil)
-	log := watchLog(t)
-	synctest.Test(t, func(t *testing.T) {
-		l := postgres.Listener{URL: "host=/missing/folder", Store: s}
-		go func() { _ = l.Run(t.Context()) }()
-		time.Sleep(7 * time.Second)
-		assert.Empty(t, log.String())
-		time.Sleep(3 * time.Second)
-		assert.Contains(t, log.String(), "/missing/folder")
-		time.Sleep(time.Minute)
-		assert.Equal(t, 1, strings.Count(log.String(), "WARN"))
-	})
 }
 
 // watchLog collects the records of slog.Default until the test ends. The test
@@ -76,53 +40,6 @@ func watchLog(t *testing.T) *double.Log {
 	t.Cleanup(func() { slog.SetDefault(before) })
 	slog.SetDefault(slog.New(slog.NewTextHandler(log, nil)))
 	return log
-}
-
-// Several Listeners run side by side, because each case takes eight seconds.
-func TestWhichOutagesListenerWarnsOf(t *testing.T) {
-	testenv.Long(t)
-	d := newPostgres(t)
-	s := d.open(t, nil)
-	log := watchLog(t)
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	defer running.Wait()
-	defer cancel()
-	run := func(url string, problem func(error)) {
-		l := postgres.Listener{URL: url, Store: s, Problem: problem}
-		running.Go(func() { _ = l.Run(ctx) })
-	}
-	withDatabase := func(name string) string {
-		u := hostOf(t, d.where)
-		u.Path = name
-		return u.String()
-	}
-
-	restarting, short := d.behindGate(t)
-	heard := listen(t, restarting, s)
-	short.beginStart()
-	hasTried := func() bool { return short.refused.Load() >= 5 }
-	require.Eventually(t, hasTried, time.Minute, time.Millisecond)
-	short.endStart()
-	want(t, heard, "")
-
-	stopped, long := d.behindGate(t)
-	listen(t, stopped, s)
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer silent.Close()
-	long.beginStart()
-	run(withDatabase("mistyped"), nil)
-	run(withDatabase("reported"), func(error) {})
-	run(fmt.Sprintf("postgres://push@%v/push?connect_timeout=600", silent.Addr()), nil)
-
-	warnings := func() int { return strings.Count(log.String(), "postgres: listen") }
-	require.Eventually(t, func() bool { return warnings() >= 3 }, time.Minute, time.Millisecond)
-	assert.Contains(t, log.String(), `\"mistyped\" does not exist`)
-	assert.Contains(t, log.String(), "the database does not answer")
-	assert.Contains(t, log.String(), long.Addr().String())
-	assert.NotContains(t, log.String(), short.Addr().String())
-	assert.NotContains(t, log.String(), "reported")
 }
 
 // An Engine makes up to 64 calls at a time. They must not flood a server that

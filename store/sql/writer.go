@@ -92,6 +92,16 @@ func (b *batch) hasRoomFor(j *job) bool {
 // that the caller reads; see writeWithResult.
 func (s *Store) write(ctx context.Context, account string,
 	apply func(ctx context.Context, t *tx) error) error {
+	err := s.submit(ctx, account, apply)
+	if isSQLiteFull(err) && s.freeLog(ctx) {
+		return s.submit(ctx, account, apply)
+	}
+	return err
+}
+
+// submit passes a change of write to the writer, and waits for the result.
+func (s *Store) submit(ctx context.Context, account string,
+	apply func(ctx context.Context, t *tx) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -360,11 +370,6 @@ func (w *writer) applyAll(ctx context.Context, b *batch) (jobs []*job, failedJob
 	}
 	if len(jobs) == 0 {
 		return nil, nil, nil
-	}
-	if w.s.dialect.beforeCommit != "" {
-		if _, err := t.ExecContext(ctx, w.s.dialect.beforeCommit); err != nil {
-			return jobs, nil, err
-		}
 	}
 	w.addCommitting(1)
 	defer w.addCommitting(-1)

@@ -1,5 +1,5 @@
 // Package postgres opens PostgreSQL databases with the driver pgx for package
-// sqlstore, and listens for changes that other nodes make.
+// sqlstore.
 package postgres
 
 import (
@@ -363,4 +363,11 @@ func queryBool(ctx context.Context, conn *pgconn.PgConn, query string) (bool, er
 		return false, result.Err
 	}
 	return len(result.Rows) == 1 && string(result.Rows[0][0]) == "t", nil
+}
+
+// closeConn closes a connection, and waits at most a second for the server.
+func closeConn(conn *pgx.Conn) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = conn.Close(ctx)
 }

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	sqlstore "github.com/xmpp-push/push/store/sql"
 )
 
 // This file handles Ctrl-C and SIGTERM, even if a command does not react.
@@ -95,15 +93,5 @@ func (s *supervisor) removeIfAbandoned(paths ...string) (cancel func()) {
 		for _, path := range paths {
 			_ = os.RemoveAll(path)
 		}
-	})
-}
-
-// announceIfAbandoned tells the servers of an abandoned command, which may hang
-// after its change. If that fails, they are as slow as without a Listener.
-func (s *supervisor) announceIfAbandoned(store *sqlstore.Store) {
-	s.ifAbandoned(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), interruptGrace)
-		defer cancel()
-		_ = store.Announce(ctx)
 	})
 }

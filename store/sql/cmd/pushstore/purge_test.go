@@ -273,15 +273,15 @@ func TestFailedCommandAnnounces(t *testing.T) {
 			CREATE TRIGGER fault BEFORE %s ON push_registrations WHEN %s.node = 'n500'
 			BEGIN SELECT RAISE(ABORT, 'fault'); END`, statement, row))
 		require.NoError(t, err)
-		before, err := s.Announced(t.Context())
+		_, cursor, err := s.Changes(t.Context(), "")
 		require.NoError(t, err)
 		ctx, interrupt := context.WithCancel(t.Context())
 		defer interrupt()
 		c := &cli{stdout: interruptingWriter(interrupt), stderr: io.Discard}
 		require.Error(t, c.run(ctx, args))
-		after, err := s.Announced(t.Context())
+		changes, _, err := s.Changes(t.Context(), cursor)
 		require.NoError(t, err)
-		return after != before
+		return len(changes) > 0
 	}
 	undo := undoFile(t, must(t, "purge", "-service", service))
 	assert.True(t, announces("INSERT", "new", "restore", undo), "restore")

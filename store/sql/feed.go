@@ -1,0 +1,142 @@
+package sqlstore
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file reads the log of changes, which triggers write (feed_triggers.go).
+//
+// An Engine calls Changes, which also removes the changed accounts from the
+// cache. If no Engine does that, List calls Changes itself.
+
+var _ push.Feed = (*Store)(nil)
+
+// Changes implements push.Feed. While the triggers are missing, it reports a
+// change of all accounts once a minute.
+func (s *Store) Changes(ctx context.Context,
+	cursor string) (entries []push.FeedEntry, next string, err error) {
+	s.feed.begin()
+	defer func() { s.feed.end(next) }()
+	var from, to logPosition
+	_, _ = fmt.Sscan(cursor, &from.triggers, &from.place) // otherwise all accounts have changed
+	err = s.retry(ctx, func() (err error) {
+		if to, err = s.readPosition(ctx); err == nil {
+			entries, err = s.readLog(ctx, from, to)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, "", fmt.Errorf("sqlstore: read the log of changes: %w", err)
+	}
+	if to.triggers == 0 && to != from {
+		s.handleMissingTriggers(ctx, from)
+	}
+	s.cache.forgetChanged(entries)
+	return entries, to.cursor(), nil
+}
+
+// A logPosition says how far the log has come. A cursor is its text.
+type logPosition struct {
+	// triggers is the result of Dialect.findTriggers, or 0 if they are missing.
+	triggers int64
+	// place is the result of Dialect.findPlace. If the triggers are missing, it
+	// is the current minute.
+	place string
+}
+
+func (p logPosition) cursor() string { return fmt.Sprint(p.triggers, " ", p.place) }
+
+// readPosition returns the current position.
+func (s *Store) readPosition(ctx context.Context) (p logPosition, err error) {
+	if p.triggers, err = s.findTriggers(ctx); err != nil {
+		return p, err
+	}
+	if p.triggers == 0 {
+		p.place = fmt.Sprint(time.Now().Unix() / 60)
+		return p, nil
+	}
+	err = s.db.QueryRowContext(ctx, s.fillTables(s.dialect.findPlace)).Scan(&p.place)
+	return p, err
+}
+
+// readLog returns the changes between two positions.
+func (s *Store) readLog(ctx context.Context, from, to logPosition) ([]push.FeedEntry, error) {
+	all := []push.FeedEntry{{}}
+	if from == to {
+		return nil, nil
+	}
+	if from.triggers != to.triggers || to.triggers == 0 {
+		return all, nil
+	}
+	rows, err := s.db.QueryContext(ctx, s.fillTables(s.dialect.selectLog), from.place, to.place)
+	if err != nil {
+		return nil, err
+	}
+	entries, err := collect(rows, func(e *push.FeedEntry) error {
+		return rows.Scan(&e.Tag, (*nanoTime)(&e.Enabled))
+	})
+	if len(entries) > 0 && s.garblesNames { // so the triggers can compute a wrong tag
+		return append(entries, all...), err
+	}
+	return entries, err
+}
+
+const (
+	// followedFor is how long the cache is trusted after a call of Changes.
+	followedFor = 2 * time.Second
+	// followWait limits the Store's own call of Changes. If that fails, the
+	// cache answers, as it does without a database.
+	followWait = 200 * time.Millisecond
+)
+
+// feedCalls records the calls of Changes. It is safe for simultaneous use.
+type feedCalls struct {
+	mu      sync.RWMutex
+	running int
+	endedAt time.Time
+	cursor  string // the cache has no data from before it
+}
+
+func (c *feedCalls) begin() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.running++
+}
+
+// end records the end of a call. next is empty if the call has failed.
+func (c *feedCalls) end(next string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.running--
+	c.endedAt = time.Now()
+	if next != "" {
+		c.cursor = next
+	}
+}
+
+// overdue reports whether nobody has called Changes lately, and returns the
+// cursor for such a call.
+func (c *feedCalls) overdue() (cursor string, isOverdue bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.cursor, c.running == 0 && time.Since(c.endedAt) >= followedFor
+}
+
+// cachedListing returns the cached listing of an account. If necessary, it
+// brings the cache up to date first.
+func (s *Store) cachedListing(ctx context.Context, account string) (listing, bool) {
+	l, ok := s.cache.getListing(account)
+	cursor, isOverdue := s.feed.overdue()
+	if !ok || !isOverdue {
+		return l, ok
+	}
+	ctx, cancel := context.WithTimeout(ctx, followWait)
+	defer cancel()
+	_, _, _ = s.Changes(ctx, cursor)
+	return s.cache.getListing(account)
+}

@@ -1,0 +1,277 @@
+package sqlstore_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/store/sql/internal/pgtest"
+)
+
+// This file tests the log of changes, and the cache that depends on it.
+
+// follow returns a function that returns the tags of the changes since its last
+// call.
+func follow(t *testing.T, s *sqlstore.Store) func() []uint32 {
+	var cursor string
+	changes := func() (tags []uint32) {
+		t.Helper()
+		entries, next, err := s.Changes(ctx, cursor)
+		require.NoError(t, err)
+		cursor = next
+		for _, e := range entries {
+			tags = append(tags, e.Tag)
+		}
+		return tags
+	}
+	changes()
+	return changes
+}
+
+func tagsOf(accounts ...string) (tags []uint32) {
+	for _, a := range accounts {
+		tags = append(tags, push.FeedTag(a))
+	}
+	return tags
+}
+
+// insertPhones gives the accounts from first to last a phone, by plain SQL.
+func (d database) insertPhones(tb testing.TB, first, last int) {
+	d.exec(tb, fmt.Sprintf(`WITH RECURSIVE n (i) AS (
+			SELECT %d UNION ALL SELECT i + 1 FROM n WHERE i < %d)
+		INSERT INTO %s (account, service, node, key_id, client, enabled, errors, refusals,
+			succeeded, disabled, cause)
+		SELECT 'user' || substr(CAST(10000000 + i AS TEXT), 2) || '@example.com',
+			'push.example.net', 'phone', '', '', %[4]d, 0, 0, %[4]d, 0, '' FROM n`,
+		first, last, d.table(), time.Now().UnixNano()))
+}
+
+// dropTriggers leaves the tables as an older release has made them.
+func (d database) dropTriggers(t *testing.T) {
+	statements := `DROP TRIGGER push_log_insert; DROP TRIGGER push_log_update;
+		DROP TRIGGER push_log_delete; DROP VIEW push_log_change; DROP TABLE push_changes`
+	if d.dialect == sqlstore.Postgres {
+		statements = "DROP FUNCTION push_log_change, push_tag CASCADE; DROP TABLE push_changes"
+	}
+	d.exec(t, strings.ReplaceAll(statements, "push_", d.prefix))
+}
+
+func TestTriggersComputeFeedTag(t *testing.T) {
+	names := []string{
+		"a", "jürgen@example.com", "朱丽叶@例子.中国", "o'neil😀@example.com",
+		strings.Repeat("𝔞", 120) + "@example.com",
+	}
+	backends(t, func(t *testing.T, d database) {
+		s := d.fast().open(t, nil)
+		changes := follow(t, s)
+		for _, name := range names {
+			mustEnable(t, s, registration(name, "phone", 0), 5)
+		}
+		assert.ElementsMatch(t, tagsOf(names...), changes())
+		d.exec(t, "DELETE FROM "+d.table())
+		assert.ElementsMatch(t, tagsOf(names...), changes())
+	})
+	assert.EqualValues(t, 98, push.FeedTag("a"), "stored tags must stay valid")
+}
+
+func TestWhichStatementsAreLogged(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		s := d.fast().open(t, &sqlstore.Options{Keys: keyring("k1", "k1")})
+		mustEnable(t, s, registration(account(0), "phone", 0), 5)
+		changes := follow(t, s)
+		mustEnable(t, s, registration(account(0), "phone", 48*time.Hour), 5)
+		assert.Empty(t, changes(), "a repeated request")
+		assert.Equal(t, start.Add(48*time.Hour), mustList(t, s, account(0))[0].Enabled)
+
+		update := func(set string) []uint32 {
+			d.exec(t, "UPDATE "+d.table()+" SET "+set)
+			return changes()
+		}
+		for _, set := range []string{"errors = 3", "succeeded = 1", "enabled = 1"} {
+			assert.Empty(t, update(set), set)
+		}
+		for _, set := range []string{
+			"service = 'x'", "node = 'x'", "wishes = options", "options = NULL", "client = 'x'",
+			"disabled = 1", "disabled = 0",
+		} {
+			assert.Equal(t, tagsOf(account(0)), update(set), set)
+		}
+		if renamed := update("account = 'x'"); d.dialect == sqlstore.SQLite {
+			assert.ElementsMatch(t, tagsOf(account(0), "x"), renamed)
+		} else {
+			assert.Equal(t, []uint32{0}, renamed)
+		}
+	})
+}
+
+// An administrator's transaction begins before a server's, and ends after it.
+// The server's role has only the rights that the manual names.
+func TestLateCommitIsLogged(t *testing.T) {
+	d := newPostgres(t)
+	d.open(t, nil)
+	d.insertPhones(t, 0, 1)
+	role := d.asNewRole(t)
+	d.exec(t, fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE "+
+		"ON %[1]sregistrations, %[1]skept, %[1]sschema TO %[2]s", d.prefix, d.name()))
+	var s *sqlstore.Store
+	require.Empty(t, logOf(func() { s = role.open(t, nil) }))
+	changes := follow(t, s)
+
+	tx, err := d.handle(t).Begin()
+	require.NoError(t, err)
+	defer func() { _ = tx.Rollback() }()
+	_, err = tx.Exec("DELETE FROM "+d.table()+" WHERE account = $1", account(0))
+	require.NoError(t, err)
+	mustRemove(t, s, account(1), push.Key{})
+	assert.Equal(t, tagsOf(account(1)), changes())
+	assert.Empty(t, changes())
+	require.NoError(t, tx.Commit())
+	assert.Equal(t, tagsOf(account(0)), changes())
+	assert.Empty(t, changes())
+}
+
+// A reader that keeps up gets each change, and one that is left behind learns
+// that it has missed some.
+func TestLogIsTrimmed(t *testing.T) {
+	testenv.Long(t)
+	backends(t, func(t *testing.T, d database) {
+		if d.dialect == sqlstore.Postgres { // others' transactions would delay the trimming
+			d.where = pgtest.New(t, false).URL
+		}
+		d = d.fast()
+		s := d.open(t, nil)
+		busy, idle := follow(t, s), follow(t, s)
+		const each = 2000
+		for first := 0; first < 50_000; first += each {
+			d.insertPhones(t, first, first+each-1)
+			require.Len(t, busy(), each)
+		}
+		assert.Contains(t, idle(), uint32(0))
+		assert.Empty(t, idle())
+		var rows int
+		require.NoError(t, d.handle(t).QueryRow("SELECT count(*) FROM "+d.prefix+"changes").Scan(&rows))
+		assert.Less(t, rows, 45_000)
+
+		d.exec(t, "DELETE FROM "+d.table())
+		tags := busy()
+		assert.Contains(t, tags, uint32(0))
+		assert.LessOrEqual(t, len(tags), 20_001)
+	})
+}
+
+func TestMissingTriggersAreNamedAndAdded(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		changes := follow(t, d.open(t, nil))
+		d.dropTriggers(t)
+		var s *sqlstore.Store
+		warning := logOf(func() { s = d.open(t, &sqlstore.Options{KeepSchema: true}) })
+		assert.Contains(t, warning, "`pushstore migrate`")
+		assert.Empty(t, logOf(func() { d.open(t, &sqlstore.Options{IgnoreTriggers: true}) }))
+		mustEnable(t, s, registration(account(0), "phone", 0), 5)
+
+		assert.Empty(t, logOf(func() { d.open(t, nil) }))
+		assert.Equal(t, []uint32{0}, changes(), "the change in between")
+		mustRemove(t, s, account(0), push.Key{})
+		assert.Equal(t, tagsOf(account(0)), changes())
+	})
+}
+
+func TestRoleThatMayNotAddTriggersStarts(t *testing.T) {
+	d := newPostgres(t)
+	d.open(t, nil)
+	d.dropTriggers(t)
+	role := d.asNewRole(t)
+	d.exec(t, fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE "+
+		"ON %[1]sregistrations, %[1]skept, %[1]sschema TO %[2]s", d.prefix, d.name()))
+	var s *sqlstore.Store
+	assert.Contains(t, logOf(func() { s = role.open(t, nil) }), "`pushstore migrate`")
+	assert.Error(t, s.AddTriggers(ctx))
+	mustEnable(t, s, registration(account(0), "phone", 0), 5)
+}
+
+func TestDroppedLogStopsNoChange(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		s := d.open(t, nil)
+		changes := follow(t, s)
+		d.exec(t, "DROP TABLE "+d.prefix+"changes")
+		warning := logOf(func() { assert.Equal(t, []uint32{0}, changes()) })
+		assert.Contains(t, warning, "`pushstore migrate`")
+		mustEnable(t, s, registration(account(0), "phone", 0), 5)
+	})
+}
+
+// The triggers would fail each change if they used that table.
+func TestOtherProgramHasTheNameOfTheLog(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		d.exec(t, "CREATE TABLE "+d.prefix+"changes (author TEXT)")
+		var s *sqlstore.Store
+		assert.Contains(t, logOf(func() { s = d.open(t, nil) }), "triggers")
+		mustEnable(t, s, registration(account(0), "phone", 0), 5)
+	})
+}
+
+func TestRemovalsWorkIfTheFileCannotGrow(t *testing.T) {
+	const phones = 1500
+	d := newSQLite(t).fast()
+	db := d.handle(t)
+	db.SetMaxOpenConns(1)
+	s, err := d.tryOpen(db, nil)
+	require.NoError(t, err)
+	d.insertPhones(t, 0, phones)
+	_, err = db.Exec("VACUUM; PRAGMA max_page_count = 1")
+	require.NoError(t, err)
+	changes := follow(t, s)
+	for i := 0; i < phones; i += 3 { // no page becomes empty
+		mustRemove(t, s, account(i), push.Key{})
+		require.Equal(t, tagsOf(account(i)), changes())
+	}
+}
+
+func TestCacheWithoutEngineFollowsTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newSQLite(t).fast()
+		s := d.open(t, nil)
+		d.insertPhones(t, 0, 1)
+		list := func() (phones []int) {
+			time.Sleep(2 * time.Second)
+			for i := range 3 {
+				phones = append(phones, len(mustList(t, s, account(i))))
+			}
+			return phones
+		}
+		list()
+		list()
+		queries := s.Stats().Queries
+		assert.Equal(t, []int{1, 1, 0}, list())
+		assert.Equal(t, queries, s.Stats().Queries)
+
+		d.exec(t, "DELETE FROM "+d.table()+" WHERE account = '"+account(0)+"'")
+		d.insertPhones(t, 2, 2)
+		assert.Equal(t, []int{0, 1, 1}, list())
+		assert.Equal(t, queries+2, s.Stats().Queries)
+	})
+}
+
+// TestCacheStaleness checks how old cached data can be.
+func TestCacheStaleness(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		const bound = 50 * time.Millisecond
+		here, there := d.open(t, &sqlstore.Options{CacheFor: bound}), d.open(t, nil)
+		for i := range 5 {
+			mustList(t, here, account(0))
+			mustEnable(t, there, registration(account(0), fmt.Sprint("n", i), 0), 0)
+			time.Sleep(bound)
+			if n := len(mustList(t, here, account(0))); n != i+1 {
+				t.Errorf("%d registrations %v after a change, want %d", n, bound, i+1)
+			}
+		}
+	})
+}
