@@ -37,7 +37,7 @@ func TestPublishNoticesALateEnd(t *testing.T) {
 		s, far := newSession(t)
 		go s.Stream.Serve(nil)
 		go io.Copy(io.Discard, far)
-		const end = 7 * time.Second
+		const end = 12*time.Second + time.Millisecond // just after a check, which is the worst case
 		time.AfterFunc(end, func() { fmt.Fprint(far, "</stream:stream>") })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
