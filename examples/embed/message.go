@@ -30,16 +30,17 @@ type archived struct {
 
 const maxArchive = 100
 
-// add archives a message, unless it is only for connected clients. It returns
-// the message's ID or "", and the message with that ID instead of forged ones.
-func (a *archive) add(owner string, e element) (string, pushhost.XML) {
+// add archives a message, unless it is only for connected clients. by is the
+// bare JID of the archive. add returns the message's ID or "", and the message
+// with that ID instead of forged ones.
+func (a *archive) add(by string, e element) (string, pushhost.XML) {
 	st, err := push.ParseStanza("", e.XML())
-	isOfOtherRoom := e.Type == "groupchat" && owner != room
+	isOfOtherRoom := e.Type == "groupchat" && by != room
 	if err != nil || st.NoContent || st.NoStore || e.Type == "error" || isOfOtherRoom {
-		return "", pushhost.AddStanzaID(e.XML(), owner, "")
+		return "", pushhost.AddStanzaID(e.XML(), by, "")
 	}
 	id := rand.Text()
-	message := pushhost.AddStanzaID(e.XML(), owner, id)
+	message := pushhost.AddStanzaID(e.XML(), by, id)
 	*a = append(*a, archived{id, time.Now(), message})
 	*a = (*a)[max(0, len(*a)-maxArchive):]
 	return id, message
@@ -122,9 +123,8 @@ func nickname(account string) string { return strings.TrimSuffix(account, "@"+do
 func (s *server) setInRoom(x *session, inRoom bool) {
 	account := bare(x.JID)
 	x.InRoom = inRoom
-	if a := s.Accounts[account]; inRoom && !a.IsMember {
-		a.IsMember = true
-		s.host.Raise(push.ChatChanged{Account: account, Chat: room}) // Chat has a nickname now
+	if inRoom {
+		s.Accounts[account].IsMember = true
 	}
 	const format = `<x xmlns="http://jabber.org/protocol/muc#user">` +
 		`<item affiliation="member" role="%s"/><status code="110"/><status code="210"/></x>`

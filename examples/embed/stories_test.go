@@ -121,17 +121,16 @@ func TestMute(t *testing.T) {
 		`<notify xmlns="urn:xmpp:notification-settings:1"><%s/></notify>` +
 		`</extensions></conference></item></publish></pubsub>`
 	play(t, func(t *testing.T, s *story) {
-		s.phone().Close()
+		s.phone().Drop()
 		nurse := s.connect("nurse", "laptop")
 		s.write(nurse, join)
+		laptop := s.connect("juliet", "laptop")
+		s.write(laptop, join+leave)
 		for _, step := range []struct {
 			setting string
 			rings   int
-		}{{"always", 1}, {"never", 0}, {"always", 1}} {
-			laptop := s.connect("juliet", "laptop")
-			s.write(laptop, join)
+		}{{"always", 1}, {"never", 0}, {"always", 1}, {"on-mention", 0}} {
 			require.Equal(t, "result", s.set(laptop, juliet, fmt.Sprintf(bookmark, step.setting)))
-			laptop.Close()
 			s.write(nurse, line)
 			assert.Equal(t, step.rings, s.rings(), step.setting)
 		}
@@ -172,6 +171,8 @@ func TestRestart(t *testing.T) {
 		s.restart()
 		assert.Zero(t, s.rings(), "the phone has acknowledged the message")
 		s.romeoWrites("two")
+		time.Sleep(900 * time.Millisecond)
+		assert.EqualValues(t, 1, s.publishes.Load(), "the restored session has no connection")
 		s.restart()
 		assert.Equal(t, 1, s.rings())
 		phone, err := phone.Resume(s.dial())
