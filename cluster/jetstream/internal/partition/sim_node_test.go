@@ -31,6 +31,7 @@ type simNode struct {
 	exchange *relay.Exchange
 	members  *Members
 	local    *Local
+	answers  *Answers
 	queues   []*Queue
 	owners   []*Owner
 	worlds   []*simWorld
@@ -195,6 +196,7 @@ func (n *simNode) start() {
 	n.exchange = relay.New()
 	n.exchange.AddCarrier(simCarrier{s})
 	n.local = NewLocal()
+	n.answers = NewAnswers(10 * time.Minute)
 	for a, has := range s.known { // the first time that the registrations are read
 		n.local.Register(a, has, s.knownRev[a])
 	}

@@ -14,13 +14,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/redact"
 	"github.com/xmpp-push/push/internal/relay"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file plays the story of sim_story_test.go on a simulated cluster and on
 // a single Engine, and compares their alerts. Meanwhile owners crash, snapshots
-// are taken, and the push service replies to any node.
+// are taken, nodes stop as planned, and the push service replies to any node. In
+// some runs, the nodes learn of chats from hooks, which often fail.
 
 // alertCounts counts the alerts by their account and the scene of their cause.
 type alertCounts map[string]int
@@ -31,11 +33,15 @@ func (c alertCounts) add(n *push.Notification, sceneOf func(event uint64) int) {
 	}
 	causes := make(map[string]bool)
 	for _, number := range n.Events {
-		causes[fmt.Sprintf("%s in scene %d", n.Account, sceneOf(number))] = true
+		causes[causeOf(n.Account, sceneOf(number))] = true
 	}
 	for cause := range causes {
 		c[cause]++
 	}
+}
+
+func causeOf(account string, scene int) string {
+	return fmt.Sprintf("%s in scene %d", account, scene)
 }
 
 // alertsOfEngine plays scenes on an Engine.
@@ -84,13 +90,28 @@ func (s *simulation) alertsOfCluster(scenes []scene) alertCounts {
 	for i, sc := range scenes {
 		for _, r := range sc.reports {
 			n := s.nodes[r.node]
-			s.after(r.after, func() { n.handle(n.local.Redact(r.event, s.policy), nil) })
+			s.after(r.after, func() {
+				ev := r.event
+				if s.cfg.hooks {
+					ev = n.withAnswers(ev, i)
+				}
+				if _, ok := ev.(push.HibernationStart); ok && s.cfg.sabotage == "no Disconnected" &&
+					sc.stopped != noNode {
+					return
+				}
+				n.handle(n.local.Redact(ev, s.policy), nil)
+			})
 		}
 		switch {
 		case i == cutScene:
 			s.nodes[cutNode].cut = true
 		case i == cutScene+3:
 			s.nodes[cutNode].cut = false
+		case sc.stopped != noNode:
+			s.Stats.Stops++
+			s.note("scene %d: %s is restarted", i, s.nodes[sc.stopped].name)
+			s.after(closeAt, func() { s.leave(s.nodes[sc.stopped]) })
+			s.after(startAt, s.nodes[sc.stopped].start)
 		case i > cutScene+3 && s.r.IntN(3) == 0:
 			s.crashOwner()
 		}
@@ -107,6 +128,36 @@ func (s *simulation) alertsOfCluster(scenes []scene) alertCounts {
 	return alerts
 }
 
+// withAnswers is like Node.withAnswers in package jetstream. It first removes
+// what the story says about the chats, except for nicknames.
+func (n *simNode) withAnswers(ev push.Event, scene int) push.Event {
+	s := n.s
+	account := ev.Subject().Account
+	return redact.Stanzas(ev, func(st *push.Stanza) {
+		told := st.Info
+		st.Info = nil
+		if told != nil && told.Nick != "" {
+			st.Info = &push.ChatInfo{Nick: told.Nick}
+		}
+		if !NeedsAnswer(account, st) {
+			return
+		}
+		q := push.ChatQuestion{Chat: st.Chat(account)}
+		info, inquiry := n.answers.Find(account, q, st, n.clock(), n.clock())
+		if inquiry != nil {
+			answer := push.ChatAnswer{Failed: s.r.IntN(5) == 0}
+			if known := storyChats[q.Chat]; known != nil && !answer.Failed {
+				answer.ChatInfo = *known
+			}
+			info = n.answers.Store(inquiry, answer, n.clock())
+			if answer.Failed && info == nil {
+				s.unanswered[causeOf(account, scene)] = q.Chat
+			}
+		}
+		AddAnswer(st, info)
+	})
+}
+
 // crashOwner ends a node without clients while the reports of a scene arrive
 // or wait, and starts it again later.
 func (s *simulation) crashOwner() {
@@ -119,30 +170,38 @@ func (s *simulation) crashOwner() {
 
 // compareWithEngine returns the differences between the alerts of a cluster
 // and those of an Engine. A cluster may repeat a publish whose owner has died.
+// If a hook fails, and its node knows no earlier answer, the rules lack the same
+// facts as in an Engine. So a muted chat alerts, and a private group does not
+// alert a phone that is outside it.
 func compareWithEngine(t *testing.T, seed uint64, sabotage string) (differences []string) {
 	scenes := newScenes(seed, 12, 60)
 	s := newSimulation(simConfig{
 		seed: seed, nodes: 6, parts: 6, snapshotEvery: 5, strays: true, sabotage: sabotage,
+		hooks: seed%2 == 0,
 	})
 	got := s.alertsOfCluster(scenes)
 	want := alertsOfEngine(t, scenes, *s.policy)
-	repeats := 0
+	var repeats []string
 	for _, cause := range slices.Sorted(maps.Keys(got)) {
-		if want[cause] == 0 {
+		if want[cause] == 0 && s.unanswered[cause] == "" {
 			differences = append(differences, "needless: "+cause)
 		}
-		repeats += max(got[cause]-max(want[cause], 1), 0)
+		for range got[cause] - max(want[cause], 1) {
+			repeats = append(repeats, cause)
+		}
 	}
 	for _, cause := range slices.Sorted(maps.Keys(want)) {
-		if got[cause] == 0 {
+		if got[cause] == 0 && s.unanswered[cause] != privateGroup {
 			differences = append(differences, "missing: "+cause)
 		}
 	}
-	if repeats > s.Stats.Resent {
-		differences = append(differences, fmt.Sprintf("double: %d alerts", repeats))
+	if len(repeats) > s.Stats.Resent {
+		differences = append(differences, fmt.Sprintf("double: %q", repeats))
 	}
-	t.Logf("seed %d: %d alerts are due; %d crashes, %d stray replies, %d repeats",
-		seed, len(want), s.Stats.Crashes, s.Stats.Strays, repeats)
+	t.Logf("seed %d: %d alerts are due; %d crashes, %d stops, %d failed hooks, "+
+		"%d stray replies, %d repeats",
+		seed, len(want), s.Stats.Crashes, s.Stats.Stops, len(s.unanswered), s.Stats.Strays,
+		len(repeats))
 	return append(differences, s.failures...)
 }
 
@@ -159,7 +218,7 @@ func TestSimulationEqualsEngine(t *testing.T) {
 
 func TestSimulationFindsDifferences(t *testing.T) {
 	testenv.Long(t)
-	for _, sabotage := range []string{"first version", "no relay"} {
+	for _, sabotage := range []string{"first version", "no relay", "no Disconnected"} {
 		assert.NotEmpty(t, compareWithEngine(t, 1, sabotage), sabotage)
 	}
 }
@@ -196,6 +255,9 @@ func (n *simNode) replyAnywhere(end func(push.Reply)) {
 	}))
 	for range 2 {
 		other := s.nodes[s.r.IntN(clientNodes)]
+		for other.leaving { // a push service connects to another node
+			other = s.nodes[s.r.IntN(clientNodes)]
+		}
 		if other == n {
 			n.in(s.delay(), func() { exchange.Receive(relay.Reply{ID: id}) })
 			continue

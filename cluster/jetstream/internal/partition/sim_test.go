@@ -37,6 +37,7 @@ type simConfig struct {
 	restarts      bool // the only faults are ends of nodes, which are started again soon
 	part          bool // the link between the first two nodes is cut for a minute
 	strays        bool // the push service replies to any node
+	hooks         bool // the nodes call hooks instead of getting Stanza.Info
 	snapshotEvery int
 	// sabotage breaks a part of the code on purpose. See TestSimulationFinds.
 	sabotage string
@@ -89,14 +90,17 @@ type simulation struct {
 	missed map[Ref]map[string]bool
 	// published contains what the push service has received, with strays.
 	published []push.Notification
-	busy      bool // faults and events continue
+	// unanswered contains the chats for which a hook has failed on a node without
+	// an earlier answer, by the result of causeOf.
+	unanswered map[string]string
+	busy       bool // faults and events continue
 
 	Stats simStats
 }
 
 type simStats struct {
 	Events, Accepted, Refused, Published, Twice, Resent, Takeovers, Crashes, Pauses, Cuts, Moves, Tunnels, Unacked, Misses, Behind, Parted, Restarts int
-	Strays                                                                                                                                           int
+	Strays, Stops                                                                                                                                    int
 	MaxTakeover                                                                                                                                      time.Duration
 }
 
@@ -235,7 +239,7 @@ func newSimulation(cfg simConfig) *simulation {
 		accepted: make(map[string]bool), known: make(map[string]bool),
 		knownBy: make(map[string]uint64), knownRev: make(map[string]uint64),
 		sure: make(map[string]bool), missed: make(map[Ref]map[string]bool),
-		enabling: make(map[string]func()), busy: true,
+		enabling: make(map[string]func()), unanswered: make(map[string]string), busy: true,
 	}
 	s.log, s.forgot, s.snaps, s.claims = make([][]Message, cfg.parts), make([]forgotten, cfg.parts),
 		make([]simSnapshot, cfg.parts), make([][]uint64, cfg.parts)

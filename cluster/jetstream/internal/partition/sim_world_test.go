@@ -285,6 +285,7 @@ func (w *simWorld) Publish(ref Ref, n push.Notification) {
 	epoch := w.o.epoch
 	s.checkBegun(w.p, ref, epoch)
 	if s.cfg.strays {
+		s.note("%s publishes to %v: events %v", w.n.name, ref, n.Events)
 		s.published = append(s.published, n)
 		w.n.replyAnywhere(func(r push.Reply) {
 			if w.o.epoch == epoch {
