@@ -3,6 +3,9 @@ package jetstream
 import (
 	"io"
 	"net/http"
+	"regexp"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -29,16 +32,18 @@ func TestReady(t *testing.T) {
 }
 
 // TestRestartsWhenReady restarts three nodes with their NATS servers under
-// load. It stops each as soon as the one before is ready.
+// load. It stops each as soon as the one before is ready. That must not alarm
+// the operator.
 func TestRestartsWhenReady(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, 3, func(c *childConfig) { c.Lease = time.Second }, nil)
+	f := newFleet(t, 3, nil, nil)
 	f.start()
 	for _, p := range f.procs {
 		assert.Equal(t, partition.Version, p.writtenVersion(), "the format of a new cluster")
 		p.awaitReady()
 	}
 	l := f.load(60, 3, 5*time.Millisecond)
+	f.takeWarnings() // a first start can wait for the other servers
 	for i, p := range f.procs {
 		p.leave()
 		if i == 0 {
@@ -54,6 +59,17 @@ func TestRestartsWhenReady(t *testing.T) {
 		assert.Equal(t, 3, st.Copies)
 	}
 	l.end(t)
+	assert.Empty(t, strings.Join(f.takeWarnings(), "\n"))
+}
+
+// takeWarnings returns the warnings and errors since its last call. It omits
+// those with which NATS reports a starved machine.
+func (f *fleet) takeWarnings() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	list := f.warnings
+	f.warnings = nil
+	return slices.DeleteFunc(list, regexp.MustCompile(`took too long|Readloop processing`).MatchString)
 }
 
 // whyNotReady returns the text of the error of Node.Ready, or "".

@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -16,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
@@ -243,5 +246,21 @@ func TestInspector(t *testing.T) {
 		assert.Equal(c, 2, w.Accepted(account), account)
 		assert.Equal(c, 2, page.count(pushhttp.MarkAlerted), account)
 		assert.Zero(c, page.count(pushhttp.MarkWaiting), account)
+	})
+}
+
+// A restart of another node excuses only timeouts, and only for an election.
+func TestWarningsDuringRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out double.Log
+		l := &nodeLog{Logger: slog.New(slog.NewTextHandler(&out, nil))}
+		l.restartSeen.Store(new(time.Now()))
+		l.warn("early", 1, nats.ErrTimeout)
+		l.warn("refused", 1, nats.ErrPermissionViolation)
+		time.Sleep(timing.Election)
+		l.warn("late", 1, nats.ErrTimeout)
+		assert.NotContains(t, out.String(), "early")
+		assert.Contains(t, out.String(), "refused")
+		assert.Contains(t, out.String(), "late")
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -50,11 +51,28 @@ func (l *serverLog) tooOften(text string) bool {
 	return l.counts[kind] > oftenEnough
 }
 
+// routine matches the warnings and errors that NATS logs at a correct restart. If
+// a leader or a copy stays missing, the Node warns of that.
+var routine = regexp.MustCompile(`^(` + strings.Join([]string{
+	// The password is Config.Secret, whose documentation says the same.
+	`Plaintext passwords detected`,
+	// monitorCluster in server/jetstream_cluster.go, with the texts of healthz in
+	// server/monitor.go
+	`Metalayer blocking snapshot`,
+	`JetStream has not established contact with a meta leader`,
+	`JetStream is still recovering meta layer`,
+	`JetStream (stream '.*' )?is not current`,
+	// server/raft.go
+	`Waiting for routing to be established`,
+	// Another server has stopped (server/route.go and server/client.go).
+	`Error trying to connect to route .*refused`,
+	`.* rid:\d+ - Error flushing: .*(broken pipe|connection reset)`,
+}, "|") + `)`)
+
 // log passes a message to the Logger.
 func (l *serverLog) log(level slog.Level, format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	// The password is Config.Secret, whose documentation says the same.
-	if strings.HasPrefix(text, "Plaintext passwords detected") {
+	if routine.MatchString(text) {
 		level = slog.LevelDebug
 	}
 	if level >= slog.LevelWarn {
