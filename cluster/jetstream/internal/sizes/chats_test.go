@@ -170,6 +170,16 @@ var chatStories = map[string]story{
 		}
 		s.want(0)
 	}},
+	"the hooks fail for a room": {mayWarn: true, moreQueries: 1, play: func(s *site) {
+		phone := s.phone()
+		joinRoom(phone, "Jul")
+		phone.Disconnected()
+		s.setFault(func(context.Context) error { return errors.New("down") })
+		m := line(juliet+"/phone", "1", "Rain")
+		s.back.Message(juliet, "", m)
+		phone.ToClient(m)
+		s.want(1) // nobody knows that the room is public
+	}},
 	"the hooks fail": {mayWarn: true, play: func(s *site) {
 		s.phone().Close()
 		timed := muted
