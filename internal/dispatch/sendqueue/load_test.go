@@ -120,7 +120,7 @@ func TestStreamBuildsNoBacklog(t *testing.T) {
 		assert.LessOrEqual(t, b.run(rate, 17*time.Second).mostInFlight, 4000)
 		b.run(rate, time.Second)
 		got := b.run(rate, 3*time.Second)
-		assert.Less(t, got.wait, 250*ms, "%d a second", rate)
+		assert.Zero(t, got.wait, "%d a second", rate)
 		assert.Less(t, got.mostInFlight, 2500, "%d a second", rate)
 	}
 }

@@ -169,7 +169,8 @@ func (w *window) count(now time.Time) {
 	// The service does slots publishes in the time average (Little's law).
 	next := int(time.Duration(slots) * c.allowed() / average)
 	if w.waiting == 0 {
-		next = min(next, slots-slots/4)
+		// A stream keeps its slots, or the next round would have a backlog.
+		next = min(next, slots, max(slots-slots/4, w.streamSlots()))
 	} else if c.overloaded {
 		next = min(next, slots+slots/16)
 	}
