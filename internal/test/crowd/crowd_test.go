@@ -209,17 +209,79 @@ func TestFailuresAtPeak(t *testing.T) {
 		w.start(t, n)
 		began := w.Announce(n)
 		time.Sleep(4*trip + time.Millisecond)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		require.NoError(t, w.host.Close(ctx))
-		next, err := push.New(w.config)
-		require.NoError(t, err)
-		next.Resumed()
-		time.Sleep(time.Minute)
-		require.NoError(t, next.Close(t.Context()))
+		w.restart(t)
 		got := w.Tally(n, began)
 		assert.Zero(t, got.Silent+got.Twice)
 	})
+}
+
+// TestStreamFailures is like TestFailuresAtPeak, for steady streams. Each stream
+// goes on for a second after the failure. docs/figures.md has the command.
+func TestStreamFailures(t *testing.T) {
+	SkipUnlessFull(t)
+	testenv.Slow(t)
+	for _, s := range Streams(t) {
+		const seconds = 16 // the backlog is gone by then
+		peak := s.PerSecond * seconds
+		n := peak + s.PerSecond
+		// The window has an eighth more slots than the stream keeps busy.
+		busy := int(float64(s.PerSecond) * s.Trip.Seconds())
+		mostInFlight := busy + busy/8
+		start := func(t *testing.T) (w *world, began time.Time) {
+			w = new(world)
+			p := new(Phones)
+			p.Start(t, w.setup(t, p, s.Trip), n+probes, Enable)
+			return w, w.Stream(0, peak, s.PerSecond)[0]
+		}
+		run(t, "replies are lost", func(t *testing.T) {
+			w, began := start(t)
+			w.change(func() { w.failAt(0, 3*time.Second, fault{mute: true}) })
+			w.Stream(peak, n, s.PerSecond)
+			wait := w.longestWait(n, call)
+			got := w.Tally(n, began)
+			t.Logf("%+v: %d ring twice, and a call waits %v", s, got.Twice, wait)
+			assert.Equal(t, s.Trip/2, wait)
+			assert.Zero(t, got.Silent)
+			assert.LessOrEqual(t, got.Twice, mostInFlight+5)
+		})
+		run(t, "the service slows down", func(t *testing.T) {
+			const capacity = 20
+			w, began := start(t)
+			w.change(func() { w.capacity = capacity })
+			w.Stream(peak, n, s.PerSecond)
+			wait := w.longestWait(n, call)
+			got := w.Tally(n, began)
+			t.Logf("%+v: %d ring twice, and a call waits %v", s, got.Twice, wait)
+			assert.Less(t, wait, time.Duration(mostInFlight+probes)*time.Second/capacity)
+			assert.Zero(t, got.Silent)
+			assert.LessOrEqual(t, got.Twice, mostInFlight)
+		})
+		run(t, "the server stops", func(t *testing.T) {
+			w, began := start(t)
+			w.restart(t)
+			got := w.Tally(peak, began)
+			assert.Zero(t, got.Silent+got.Twice)
+		})
+	}
+}
+
+// restart gives Close a second, and lets another Engine send what is left.
+func (w *world) restart(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	require.NoError(t, w.host.Close(ctx))
+	next, err := push.New(w.config)
+	require.NoError(t, err)
+	next.Resumed()
+	time.Sleep(time.Minute)
+	require.NoError(t, next.Close(t.Context()))
+}
+
+// change calls f, which changes the push service while it runs.
+func (w *world) change(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	f()
 }
 
 // TestCrowdIsNotStarved checks that a room's line rings while private messages

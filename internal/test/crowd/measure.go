@@ -88,6 +88,14 @@ func Streams(t *testing.T) (list []Stream) {
 	return list
 }
 
+// SkipUnlessFull keeps a test of streams out of the gate, because each stream
+// takes some seconds.
+func SkipUnlessFull(t *testing.T) {
+	if !testenv.Full {
+		t.Skip("needs PUSH_TEST_FULL=1")
+	}
+}
+
 // MeasureStreams is like Measure, but logs how long the messages of each Stream
 // wait for their slots.
 func MeasureStreams(t *testing.T, setup Setup, enable func(int) string) {
