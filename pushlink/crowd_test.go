@@ -24,7 +24,13 @@ func TestCrowdTimes(t *testing.T) {
 }
 
 // TestStreamTimes is like the test of the same name in package crowd.
-func TestStreamTimes(t *testing.T) { crowds.MeasureStreams(t, viaLink, crowds.Enable) }
+func TestStreamTimes(t *testing.T) {
+	crowds.SkipUnlessFull(t)
+	crowds.MeasureStreams(t, viaLink, crowds.Enable)
+}
+
+// TestCosts is like the test of the same name in package crowd.
+func TestCosts(t *testing.T) { crowds.MeasureCosts(t, viaLink, crowds.Enable) }
 
 // viaLink is a crowd.Setup.
 func viaLink(t *testing.T, p *crowds.Phones, trip time.Duration) *pushhost.Host {

@@ -13,14 +13,6 @@ import (
 	"github.com/xmpp-push/push/pushhost"
 )
 
-const (
-	trip  = 200 * time.Millisecond
-	romeo = "romeo@example.net/a"
-	hello = "<body>Hi</body>"
-	call  = `<propose xmlns="urn:xmpp:jingle-message:0" id="c1">` +
-		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`
-)
-
 var (
 	errBusy = &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
 	errGone = &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
