@@ -40,6 +40,7 @@ import (
 //     device with a new token count as two. If the enable's session began in
 //     the gap, the registration forgets its client until the next enable.
 //   - A new phone rings for a message from before it enabled push.
+//   - A phone's Health lacks its latest successes and errors.
 
 // repairSnapshot returns a copy of a snapshot, with the registrations of the
 // bucket. snapshot is nil if the partition has none.
