@@ -45,7 +45,12 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 			mustRead = true
 		}
 		r := a.regs[i]
+		if a.isConnected(r) { // as after a restart, where it connects later
+			o.markConnected()
+			o.resetUnread()
+		}
 		if hasSameKey {
+			r.dropCovered(o, eff)
 			r.adoptMemory(o, a.policy, eff)
 		}
 		if hasSameKey || o.hasWaiting() {
@@ -53,6 +58,7 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 		}
 		a.adoptPending(r, o, now, eff)
 	}
+	a.endHolds()
 	return mustRead
 }
 
@@ -78,8 +84,23 @@ func (a *accountState) adoptChats(old *chatMemory) {
 	a.chats.Adopt(&old.Memory)
 }
 
+// dropCovered drops the pending stanzas of r that need no notification by the
+// memory of o, because o has sent them, or the user has read them. It spares a
+// repeat, which r has decided with that knowledge.
+func (r *registration) dropCovered(o *registration, eff *Effects) {
+	isCovered := func(ps pace.Stanza) bool {
+		h := ps.ID()
+		if own := r.findNotified(h); own != nil && own.Repeats > 0 {
+			return false
+		}
+		wasSent := o.findNotified(h) != nil && !o.isWaiting(h)
+		return wasSent || o.whyObsolete(h) != ReasonNone
+	}
+	r.dropMatching(isCovered, ReasonDuplicate, eff)
+}
+
 // adoptMemory puts the stanzas that o remembers before those of r. A stanza
-// that both know notifies only as r has decided.
+// that both know notifies and counts only as r has decided.
 func (r *registration) adoptMemory(o *registration, p *Policy, eff *Effects) {
 	isKnown := func(ps pace.Stanza) bool {
 		h := ps.ID()

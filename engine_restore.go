@@ -14,6 +14,7 @@ import (
 	"weak"
 
 	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/handover"
 	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/line"
 	"github.com/xmpp-push/push/internal/snapshot"
@@ -90,9 +91,9 @@ func (e *Engine) restoreAll() {
 	closing := e.rereadCtx.Done()
 	for n := 1; ; n++ {
 		limit := min(e.cfg.StoreTimeout, time.Hour) * time.Duration(n)
-		err := e.beginLease()
+		err := e.handover.Begin(e.cfg.StoreTimeout)
 		if err == nil {
-			err = e.hooks.kept.Call("", 0, func() error { return e.restoreShelves(e.ctx, limit) })
+			err = e.restoreShelves(e.ctx, limit)
 		}
 		e.restoring.complete.Store(err == nil)
 		isDone := err == nil || e.ctx.Err() != nil
@@ -122,10 +123,19 @@ func (e *Engine) restoreAll() {
 	}
 }
 
+// restoreShelves restores the accounts of each shelf that the Engine has not
+// read yet. The argument limit is the time for each snapshot.
+func (e *Engine) restoreShelves(ctx context.Context, limit time.Duration) error {
+	read := func(ctx context.Context, s *handover.Shelf) error {
+		return e.restoreUnseen(ctx, s, limit)
+	}
+	return e.hooks.kept.Call("", 0, func() error { return e.handover.ReadShelves(ctx, read) })
+}
+
 // restoreUnseen restores the Engine's accounts from the shelf s, which ctx
 // selects. It skips those that an earlier call has restored. The argument limit
 // is the time for each snapshot.
-func (e *Engine) restoreUnseen(ctx context.Context, s *shelf, limit time.Duration) error {
+func (e *Engine) restoreUnseen(ctx context.Context, s *handover.Shelf, limit time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := time.AfterFunc(limit, cancel)
@@ -148,8 +158,7 @@ func (e *Engine) restoreUnseen(ctx context.Context, s *shelf, limit time.Duratio
 		}
 		timer.Reset(limit)
 		reporter.Reset(patience)
-		if !s.restored[k.Account] && e.ownsSnapshot(k, logged) {
-			s.restored[k.Account] = true
+		if e.ownsSnapshot(k, logged) && s.Admit(k.Account) {
 			e.restoreOne(k, s)
 		}
 	}
@@ -182,7 +191,7 @@ func (e *Engine) restoreUnseen(ctx context.Context, s *shelf, limit time.Duratio
 //
 // After a restart, the unread count can include messages that the phone has
 // fetched.
-func (e *Engine) restoreOne(k Kept, from *shelf) {
+func (e *Engine) restoreOne(k Kept, from *handover.Shelf) {
 	now := e.now()
 	a, err := restoreAccount(k.Account, e.policy.Load(), k.State)
 	if err != nil {
@@ -199,7 +208,7 @@ func (e *Engine) restoreOne(k Kept, from *shelf) {
 	if e.closed.Load() {
 		return
 	}
-	for _, an := range e.handover.answers.of(k.Account) {
+	for _, an := range e.handover.Answers(k.Account) {
 		a.repeatAnswer(an, now, &eff)
 	}
 	en := s.accounts.Get(k.Account)
@@ -213,7 +222,7 @@ func (e *Engine) restoreOne(k Kept, from *shelf) {
 		e.restoring.restored.Add(1)
 	}
 	en.stored.markRestored()
-	e.handover.shelves.noteRestored(from, en.name)
+	e.handover.NoteRestored(from, en.name)
 	if en.Loaded() || en.fresh.restored { // it has Decisions, or another shelf's state
 		if mustRead := en.adopt(a, now, &eff); mustRead {
 			en.fresh.restored = true

@@ -2,13 +2,13 @@ package push
 
 import (
 	"context"
-	"sync/atomic"
 
+	"github.com/xmpp-push/push/internal/handover"
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
 // This file contains the ability of a Keeper to serve overlapping processes.
-// engine_handover.go says how the Engine uses it.
+// Package internal/handover says how the Engine uses it.
 
 // Leaser is an optional ability of a [Keeper]. It lets processes with the same
 // Config.Host overlap, as in a rolling update. Package sqlstore implements it.
@@ -17,7 +17,8 @@ import (
 // Keep and Kept use the shelf that [ShelfOf] returns, and Store.Remove deletes
 // an account's state from all shelves. Each Engine stores on a shelf that only
 // it holds. When an Engine has ended, another one takes its shelf, and sends the
-// notifications. This page shows how to add the ability:
+// notifications. Such a Store should be a [Mailbox] too. This page shows how to
+// add both abilities:
 // https://github.com/xmpp-push/push/blob/main/docs/stores.md#rolling-updates
 type Leaser interface {
 	// Lease returns a new Lease for an Engine with the given Config.Host. It
@@ -62,31 +63,13 @@ type LeaseStatus struct {
 	// Seed is a random text that is stored once, and is the same for all
 	// Leases. From it, Engines derive the keys with which they hash the IDs of
 	// stanzas. If it is empty, reading a chat may not cancel a notification
-	// that the Engine has taken over.
+	// that the Engine has taken over, and continued sessions can ring again.
 	Seed string
 }
 
 // ShelfOf is only for implementations of [Leaser]. It returns the shelf that a
 // call of Keep or Kept is for. That is 0 unless processes have overlapped.
-func ShelfOf(ctx context.Context) int {
-	c, ok := hostcall.OrBackground(ctx).Value(shelfKey{}).(*shelfChoice)
-	if !ok {
-		return 0
-	}
-	c.wasAsked.Store(true)
-	return c.shelf
-}
-
-// A shelfChoice tells the Keeper the shelf of a call. It travels in the context,
-// so that it passes the host's wrappers around the Keeper.
-type shelfChoice struct {
-	shelf    int
-	wasAsked atomic.Bool // the Keeper has called ShelfOf
-}
-
-type shelfKey struct{}
-
-// in returns a context for which ShelfOf returns c.shelf.
-func (c *shelfChoice) in(ctx context.Context) context.Context {
-	return context.WithValue(ctx, shelfKey{}, c)
-}
+//
+// A wrapper around the Keeper must pass its context on. After a call that has
+// not used ShelfOf, the Engine logs a warning, and stores only on shelf 0.
+func ShelfOf(ctx context.Context) int { return handover.ShelfOf(hostcall.OrBackground(ctx)) }

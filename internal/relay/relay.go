@@ -1,6 +1,6 @@
 // Package relay brings a push service's reply from the process on which it has
 // arrived to the process that waits for it. A push service can reply to any
-// node of a cluster.
+// node of a cluster, and to either process of a rolling update.
 //
 // The ID of a request names the process that waits. So a reply goes to that
 // process alone, and other stanzas go nowhere:
@@ -71,7 +71,8 @@ type Carrier interface {
 	// Carry sends a reply to the Exchanges with a tag. It must not block, and
 	// can lose the reply.
 	Carry(tag string, r Reply)
-	// IsClosed reports whether Carry will never work again.
+	// IsClosed reports whether the next call of AddCarrier may remove the
+	// Carrier.
 	IsClosed() bool
 }
 
@@ -79,8 +80,8 @@ type Carrier interface {
 // those of other processes. It is safe for simultaneous use.
 type Exchange struct {
 	tag [randomAt]byte
-	// inCluster is set by the first call of AddCarrier.
-	inCluster atomic.Bool
+	// hasCarrier is set by the first call of AddCarrier.
+	hasCarrier atomic.Bool
 
 	// mu guards the fields below.
 	mu       sync.Mutex
@@ -107,7 +108,7 @@ func (x *Exchange) AddCarrier(c Carrier) {
 	x.mu.Lock()
 	isObsolete := func(old Carrier) bool { return old == c || old.IsClosed() }
 	x.carriers = append(slices.DeleteFunc(slices.Clone(x.carriers), isObsolete), c)
-	x.inCluster.Store(true)
+	x.hasCarrier.Store(true)
 	early := x.early
 	x.early = nil
 	x.mu.Unlock()
@@ -127,9 +128,9 @@ const (
 )
 
 // NewID returns an ID that cannot be guessed, and whose reply other processes
-// pass to x. Outside a cluster, it returns the result of plain.
+// pass to x. Without a Carrier, it returns the result of plain.
 func (x *Exchange) NewID(plain func() string) string {
-	if !x.inCluster.Load() {
+	if !x.hasCarrier.Load() {
 		return plain()
 	}
 	b := uuid.Random()
@@ -159,7 +160,7 @@ func tagOf(id string) string {
 // Await gives w the replies with an ID that other processes pass on, until
 // Forget is called. It replaces an earlier Waiter for that ID.
 func (x *Exchange) Await(id string, w Waiter) {
-	if !x.inCluster.Load() {
+	if !x.hasCarrier.Load() {
 		return
 	}
 	x.mu.Lock()
@@ -169,12 +170,26 @@ func (x *Exchange) Await(id string, w Waiter) {
 
 // Forget undoes Await.
 func (x *Exchange) Forget(id string) {
-	if !x.inCluster.Load() {
+	if !x.hasCarrier.Load() {
 		return
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	delete(x.waiters, id)
+}
+
+// Awaits reports whether a Waiter waits for the replies with an ID.
+func (x *Exchange) Awaits(id string) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return x.waiters[id] != nil
+}
+
+// HasWaiters reports whether any Waiter waits.
+func (x *Exchange) HasWaiters() bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return len(x.waiters) > 0
 }
 
 // These constants limit what a stranger's stanza can add to the traffic between

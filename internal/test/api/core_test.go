@@ -64,6 +64,7 @@ func TestImportsOfRooms(t *testing.T) {
 	mayImport := map[string][]string{
 		"pace":               {"dispatch/sendqueue"},
 		"chats":              nil,
+		"handover":           nil,
 		"dispatch/sendqueue": nil,
 		"dispatch":           {"dispatch/sendqueue"},
 	}

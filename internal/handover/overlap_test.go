@@ -1,0 +1,143 @@
+package handover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// holdBeside starts beside another process, and holds Juliet's alert.
+func (r *rig) holdBeside() {
+	r.grant(true, 1)
+	r.begin()
+	require.True(r, r.h.ExpectsMemory())
+	r.h.Hold("juliet")
+}
+
+func TestHoldLastsUntilTheShelfIsRead(t *testing.T) {
+	play(t, func(r *rig) {
+		r.holdBeside()
+		r.h.Hold("nurse")
+		pass(time.Hour)
+		assert.Empty(r, r.took())
+		r.slow("read 0", 5100*ms)
+		r.grant(false, 0, 1)
+		pass(5149 * ms)
+		assert.Equal(r, calls{"read 0"}, r.took())
+		assert.True(r, r.h.ExpectsMemory())
+		pass(ms)
+		assert.ElementsMatch(r, calls{"release juliet", "release nurse"}, r.took())
+		assert.False(r, r.h.ExpectsMemory())
+		pass(time.Hour)
+		assert.Equal(r, calls{"vacate 0"}, r.took())
+	})
+}
+
+func TestHoldLastsWhileAThirdProcessRuns(t *testing.T) {
+	play(t, func(r *rig) {
+		r.holdBeside()
+		r.grant(true, 0, 1)
+		pass(time.Minute)
+		assert.Equal(r, calls{"read 0", "vacate 0"}, r.took())
+		r.grant(false, 1)
+		pass(500 * ms)
+		assert.Equal(r, calls{"release juliet"}, r.took())
+	})
+}
+
+func TestHoldHurriesTheRenewal(t *testing.T) {
+	play(t, func(r *rig) {
+		r.holdBeside()
+		for range 10 {
+			pass(10 * ms)
+			r.h.Hold("juliet")
+		}
+		pass(600 * ms)
+		assert.Equal(r, pauses{50 * ms, 50 * ms, 50 * ms, 500 * ms}, r.pauses())
+	})
+}
+
+// The running renewal may have looked before the other process ended.
+func TestHoldDuringARenewalHurriesTheNext(t *testing.T) {
+	play(t, func(r *rig) {
+		r.status.Expires = false
+		r.begin()
+		r.slow("renew", 100*ms)
+		pass(3650 * ms)
+		r.h.Hold("juliet")
+		r.h.NoteEvent()
+		pass(second)
+		assert.Equal(r, pauses{500 * ms, 3100 * ms, 150 * ms}, r.pauses())
+	})
+}
+
+func TestLoneProcessExpectsMemoryOnlyInDoubt(t *testing.T) {
+	play(t, func(r *rig) {
+		r.accounts[0] = []string{"juliet"}
+		r.begin()
+		assert.False(r, r.h.ExpectsMemory())
+		pass(second)
+		assert.False(r, r.h.ExpectsMemory())
+		pass(ms)
+		assert.True(r, r.h.ExpectsMemory(), "a process may have come and gone")
+		r.h.Hold("juliet")
+		pass(50 * ms)
+		assert.Equal(r, calls{"release juliet"}, r.took())
+		assert.False(r, r.h.ExpectsMemory())
+	})
+}
+
+func TestHoldWaitsForAProcessThatHasComeAndGone(t *testing.T) {
+	play(t, func(r *rig) {
+		r.begin()
+		pass(2 * second)
+		r.grant(false, 0, 1)
+		r.slow("read 1", second)
+		r.h.Hold("juliet")
+		pass(second)
+		assert.Equal(r, calls{"read 1"}, r.took())
+		pass(50 * ms)
+		assert.Contains(r, r.took(), "release juliet")
+	})
+}
+
+func TestHoldEndsIfTheDatabaseFails(t *testing.T) {
+	for _, failing := range []string{"renew", "read 0"} {
+		play(t, func(r *rig) {
+			r.holdBeside()
+			r.fail(failing, true)
+			r.grant(false, 0, 1)
+			pass(9 * second)
+			assert.NotContains(r, r.took(), "release juliet", failing)
+			pass(3100 * ms)
+			assert.Contains(r, r.took(), "release juliet", failing)
+			assert.False(r, r.h.ExpectsMemory())
+		})
+	}
+}
+
+func TestHoldLastsWhileAccountsAreRestored(t *testing.T) {
+	play(t, func(r *rig) {
+		r.accounts[0] = []string{"a", "b", "c"}
+		for _, account := range r.accounts[0] {
+			r.slow("restore "+account, 8*second)
+		}
+		r.holdBeside()
+		r.grant(false, 0, 1)
+		pass(24 * second)
+		assert.NotContains(r, r.took(), "release juliet")
+		pass(50 * ms)
+		assert.Contains(r, r.took(), "release juliet")
+	})
+}
+
+func TestNoMemoryIsExpectedWithoutASeed(t *testing.T) {
+	play(t, func(r *rig) {
+		r.status.Seed = ""
+		r.grant(true, 1)
+		r.begin()
+		assert.False(r, r.h.ExpectsMemory())
+	})
+}
