@@ -99,7 +99,8 @@ func (o handoverOwner) Release(account string) {
 func (o handoverOwner) Warn(message string, err error) { o.e.warnInBackground(message, "", err) }
 
 // decideInHandover calls accountState.Handle. It also records what a merge with
-// the state of another process needs to know of ev.
+// the state of another process needs to know of ev, and holds back the alerts
+// that this merge can make needless.
 func (e *Engine) decideInHandover(en *entry, ev Event, f *Facts, d *Decision) {
 	h := e.handover
 	if h.RecordsAnswers() {
@@ -107,7 +108,27 @@ func (e *Engine) decideInHandover(en *entry, ev Event, f *Facts, d *Decision) {
 			h.RecordAnswer(en.name, an)
 		}
 	}
-	en.Handle(ev, *f, d)
+	if !hasRestoredStanzas(ev) || !h.ExpectsMemory() {
+		en.Handle(ev, *f, d)
+		return
+	}
+	en.handleHeld(ev, *f, d)
+	if d.Notifies() {
+		h.Hold(en.name)
+	}
+}
+
+// hasRestoredStanzas reports whether the stanzas of ev were queued in another
+// process.
+func hasRestoredStanzas(ev Event) bool {
+	switch ev := ev.(type) {
+	case StanzaQueued:
+		return ev.Restored
+	case HibernationStart:
+		return ev.Restored
+	default:
+		return false
+	}
 }
 
 // expectReply is called when a publish of the account begins. The hooks come

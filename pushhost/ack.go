@@ -161,7 +161,7 @@ func (s *Session) checkQueue(now time.Duration) {
 	case !s.account.isDue(q.dueAt(), now):
 	case s.restored: // the session has moved, but its client has not resumed it
 		q.stopDeadline() // hibernate does nothing if it has moved asleep
-		s.hibernate()
+		s.hibernate(queuedHere)
 	default:
 		q.missDeadline()
 		s.check.timedOut()

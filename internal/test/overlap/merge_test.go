@@ -1,0 +1,238 @@
+package overlap
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+)
+
+const tybalt = "tybalt@example.net"
+
+// stanza returns a parsed message in Juliet's archive.
+func (s *site) stanza(from, to, id, payload string) push.Stanza {
+	st, err := push.ParseStanza(id, message(from, to, id, payload))
+	require.NoError(s, err)
+	return st
+}
+
+// archived returns the event for a text to Juliet.
+func (s *site) archived(from, id string) push.Event {
+	return push.ArchiveAdded{Account: juliet, Stanza: s.stanza(from, juliet, id, text)}
+}
+
+var (
+	phoneSession  = push.SessionID{Account: juliet, ID: "phone"}
+	laptopSession = push.SessionID{Account: juliet, ID: "laptop"}
+)
+
+// connectPhone begins the session of Juliet's phone by hand.
+func (p *process) connectPhone() {
+	p.raise(push.SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
+		push.PushEnable{Session: phoneSession, Key: phoneKey})
+}
+
+// withQueue gives Juliet's laptop a hibernated session, so that p stores her
+// account at its stop even if nothing is unsent. It returns p.
+func (p *process) withQueue() *process {
+	p.raise(push.SessionOpen{Session: laptopSession, JID: juliet + "/laptop"},
+		push.HibernationStart{Session: laptopSession})
+	return p
+}
+
+// ownSeed is a Leaser whose Leases have another seed than all others.
+type ownSeed struct{ push.Leaser }
+
+func (l ownSeed) Lease(host string) push.Lease { return ownSeedLease{l.Leaser.Lease(host)} }
+
+type ownSeedLease struct{ push.Lease }
+
+func (l ownSeedLease) Renew(ctx context.Context) (push.LeaseStatus, error) {
+	status, err := l.Lease.Renew(ctx)
+	status.Seed += " of its own"
+	return status, err
+}
+
+// Hashes with another key never match, so they would only displace useful ones.
+func TestMemoryWithAnotherKeyIsNotMerged(t *testing.T) {
+	play(t, func(s *site) {
+		old := s.start().withQueue()
+		s.leaser = ownSeed{s.db}
+		next := s.start()
+		old.raise(s.archived(romeo, "1"))
+		next.raise(s.archived(tybalt, "2"))
+		require.Len(s, s.published(time.Minute), 2)
+		old.stop()
+		time.Sleep(time.Minute)
+		next.raise(s.archived(tybalt, "3"))
+		rings := s.published(time.Minute)
+		require.Len(s, rings, 1)
+		assert.Equal(s, 2, rings[0].Unread, "no marker could take the first message back")
+	})
+}
+
+func TestUnreadCountsAreAdded(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start().withQueue(), s.start()
+		old.raise(s.archived(romeo, "1"), s.archived(romeo, "both"))
+		next.raise(s.archived(tybalt, "2"))
+		s.published(time.Minute)
+		old.stop()
+		time.Sleep(time.Minute)
+		next.raise(s.archived(romeo, "both"), s.archived(tybalt, "3"))
+		rings := s.published(time.Minute)
+		require.Len(s, rings, 1)
+		assert.Equal(s, 4, rings[0].Unread)
+	})
+}
+
+// Only the old process knows when the call has begun.
+func TestOldCallDoesNotRingAfterAMerge(t *testing.T) {
+	for _, hasOwnChats := range []bool{false, true} {
+		play(t, func(s *site) {
+			old, next := s.start().withQueue(), s.start()
+			next.raise(s.archived(tybalt, "1"))
+			if hasOwnChats {
+				next.raise(push.ArchiveAdded{Account: juliet, Stanza: s.stanza(juliet, tybalt, "2", text)})
+			}
+			proposal := s.stanza(romeo, juliet, "call", call)
+			old.connectPhone()
+			old.raise(push.ArchiveAdded{Account: juliet, Stanza: proposal},
+				push.Offline{Account: juliet, Stanza: s.stanza(romeo, juliet, "3", text)})
+			s.published(10 * time.Minute)
+			old.stop()
+			s.published(time.Minute)
+			next.raise(push.Offline{Account: juliet, Stanza: proposal})
+			for _, n := range s.published(time.Minute) {
+				assert.NotEqual(s, push.ClassUrgent, n.Class, "own chats: %t", hasOwnChats)
+			}
+		})
+	}
+}
+
+// stopAtOnce leaves Close no time to send anything.
+func (p *process) stopAtOnce() {
+	ctx, cancel := context.WithTimeout(p.site.Context(), 100*time.Millisecond)
+	defer cancel()
+	_ = p.Close(ctx)
+}
+
+// The old process ends before the message has reached the sleeping phone's queue.
+func TestMessageThatWasNotQueuedYetRings(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		next.raise(s.archived(tybalt, "1"))
+		old.connectPhone()
+		old.raise(push.HibernationStart{Session: phoneSession})
+		s.published(time.Minute)
+		old.raise(s.archived(romeo, "2"))
+		s.fail()
+		old.stopAtOnce()
+		s.repair()
+		assert.Len(s, s.published(10*time.Minute), 1)
+	})
+}
+
+// hang lets the publishes from now on wait for their end.
+func (s *site) hang() {
+	s.service.SetReply(func(ctx context.Context, _ *push.Notification) error {
+		<-ctx.Done()
+		return ctx.Err()
+	})
+}
+
+func TestPublishInFlightIsRepeatedAfterAMerge(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		next.raise(s.archived(tybalt, "1"))
+		s.published(time.Minute)
+		s.hang()
+		old.raise(s.archived(romeo, "2"))
+		require.Len(s, s.published(time.Second), 1)
+		old.stopAtOnce()
+		s.repair()
+		assert.Len(s, s.published(15*time.Second), 1)
+	})
+}
+
+func TestMergeInterruptsNoOwnPublish(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start().withQueue(), s.start()
+		old.raise(s.archived(romeo, "1"))
+		s.published(time.Minute)
+		s.service.SetReply(func(context.Context, *push.Notification) error {
+			time.Sleep(5 * time.Second)
+			return nil
+		})
+		next.raise(s.archived(tybalt, "2"))
+		old.stop()
+		assert.Len(s, s.published(10*time.Minute), 1)
+	})
+}
+
+// The old process spares the phone, because Juliet has just used her laptop.
+func TestConnectedPhoneFetchesADelayedMessage(t *testing.T) {
+	play(t, func(s *site) {
+		s.config.Policy.Grace = 10 * time.Minute
+		old, next := s.start(), s.start()
+		old.raise(push.SessionOpen{Session: laptopSession, JID: juliet + "/laptop"},
+			push.SessionActive{Session: laptopSession},
+			push.ArchiveAdded{Account: juliet, Stanza: s.stanza(juliet, tybalt, "own", text)},
+			s.archived(romeo, "1"))
+		require.Empty(s, s.published(time.Second))
+		next.connectPhone()
+		old.stop()
+		assert.Empty(s, s.published(time.Hour))
+	})
+}
+
+func TestDeviceThatTheOldProcessHasRemovedStaysSilent(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		s.fail()
+		old.raise(s.archived(romeo, "1"))
+		next.raise(s.archived(tybalt, "2"))
+		time.Sleep(5 * time.Second)
+		_, err := s.db.MemoryStore.Remove(s.Context(), juliet, phoneKey)
+		require.NoError(s, err)
+		old.stop()
+		time.Sleep(time.Second)
+		s.repair()
+		assert.Empty(s, s.published(time.Hour))
+	})
+}
+
+func TestOnlyHerOwnMessageIsAnAnswer(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		s.fail()
+		old.raise(s.archived(romeo, "1"))
+		time.Sleep(5 * time.Second)
+		next.raise(s.archived(romeo, "2"))
+		time.Sleep(5 * time.Second)
+		old.stop()
+		s.repair()
+		time.Sleep(time.Hour)
+		assert.Equal(s, 2, s.service.Accepted(juliet))
+	})
+}
+
+// Her laptop is at the new process already, when her tablet enables push.
+func TestDeviceOfTheOldProcessRings(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		next.raise(push.SessionOpen{Session: laptopSession, JID: juliet + "/laptop"},
+			s.archived(romeo, "1"))
+		tablet := push.SessionID{Account: juliet, ID: "tablet"}
+		old.raise(push.SessionOpen{Session: tablet, JID: juliet + "/tablet"},
+			push.PushEnable{Session: tablet, Key: push.Key{Service: phoneKey.Service, Node: "tablet"}})
+		old.stop()
+		s.published(time.Minute)
+		next.raise(s.archived(romeo, "2"))
+		assert.Len(s, s.published(time.Second), 2)
+	})
+}

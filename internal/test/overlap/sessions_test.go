@@ -1,0 +1,206 @@
+package overlap
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// A phone is Juliet's session with stream management, and the server's queue.
+type phone struct {
+	*pushhost.Session
+	at    *process
+	queue []pushhost.Element
+}
+
+// login returns a phone that is connected to p.
+func (p *process) login() *phone {
+	s := p.Open(pushhost.Client{JID: juliet + "/phone"})
+	s.ToClient(s.FromClient(pushhost.XML(`<iq type="set" id="e">` +
+		`<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="phone"/></iq>`)))
+	s.ToClient(pushhost.XML(`<enabled xmlns="urn:xmpp:sm:3" id="x" resume="true"/>`))
+	return &phone{Session: s, at: p}
+}
+
+// sleeper returns a phone that has rung for a message an hour ago, and sleeps on.
+func (p *process) sleeper() *phone {
+	ph := p.login()
+	ph.Disconnected()
+	ph.gets("old", text)
+	require.Len(p.site, p.site.published(time.Hour), 1)
+	return ph
+}
+
+func (ph *phone) gets(id, payload string) {
+	m := message(romeo, juliet, id, payload)
+	ph.at.Message(juliet, id, m)
+	ph.ToClient(m)
+	ph.queue = append(ph.queue, m)
+}
+
+func (ph *phone) continueAt(p *process) {
+	ph.Session = p.Open(pushhost.Client{JID: juliet + "/phone", State: ph.State(), Queue: ph.queue})
+	ph.at = p
+}
+
+// move continues the session at next, and stops its process. The argument lead
+// is the time from the first to the second, and can be negative.
+func (ph *phone) move(next *process, lead time.Duration) {
+	old := ph.at
+	if lead > 0 {
+		ph.continueAt(next)
+		time.Sleep(lead)
+		old.stop()
+		return
+	}
+	ph.State()
+	old.stop()
+	time.Sleep(-lead)
+	ph.continueAt(next)
+}
+
+var leads = []time.Duration{-time.Minute, -time.Second, 0, time.Millisecond, time.Minute}
+
+func TestContinuedSessionRingsOnce(t *testing.T) {
+	for _, lead := range leads {
+		t.Run(fmt.Sprint(lead), func(t *testing.T) {
+			play(t, func(s *site) {
+				ph := s.start().sleeper()
+				ph.move(s.start(), lead)
+				assert.Empty(s, s.published(10*time.Minute))
+				ph.gets("new", text)
+				assert.Len(s, s.published(time.Second), 1)
+			})
+		})
+	}
+}
+
+func TestAbortedRolloutRingsOnce(t *testing.T) {
+	for _, lead := range leads {
+		t.Run(fmt.Sprint(lead), func(t *testing.T) {
+			play(t, func(s *site) {
+				old := s.start()
+				ph := old.sleeper()
+				ph.continueAt(s.start())
+				ph.gets("new", text)
+				require.Len(s, s.published(time.Minute), 1)
+				ph.move(old, lead)
+				assert.Empty(s, s.published(10*time.Minute))
+			})
+		})
+	}
+}
+
+func TestRolloutIsAbortedWhileAnAlertIsHeld(t *testing.T) {
+	play(t, func(s *site) {
+		ph := s.start().sleeper()
+		ph.continueAt(s.start())
+		time.Sleep(time.Second)
+		ph.State()
+		ph.at.stop()
+		assert.Empty(s, s.published(10*time.Minute))
+	})
+}
+
+// The old process has alerted the phone, although its session was connected.
+func TestContinuedDeadConnectionRingsOnce(t *testing.T) {
+	play(t, func(s *site) {
+		ph := s.start().login()
+		ph.gets("old", text)
+		require.Len(s, s.published(time.Minute), 1)
+		ph.move(s.start(), time.Second)
+		assert.Empty(s, s.published(10*time.Minute))
+	})
+}
+
+func TestHeldAlertRingsIfTheOldProcessLacksIt(t *testing.T) {
+	for _, account := range []string{"is stored", "is unknown"} {
+		t.Run("the account "+account, func(t *testing.T) {
+			play(t, func(s *site) {
+				old := s.start()
+				ph := old.login()
+				if account == "is stored" {
+					ph = old.sleeper()
+				}
+				ph.queue = append(ph.queue, message(romeo, juliet, "unseen", text))
+				ph.move(s.start(), time.Minute)
+				rings := s.published(time.Second)
+				require.Len(s, rings, 1)
+				assert.Equal(s, 1, rings[0].Count)
+			})
+		})
+	}
+}
+
+func TestWaitForALivingProcessIsLimited(t *testing.T) {
+	limits := map[string]time.Duration{text: 5 * time.Minute, call: 500 * time.Millisecond}
+	for payload, limit := range limits {
+		play(t, func(s *site) {
+			ph := s.start().login()
+			ph.queue = append(ph.queue, message(romeo, juliet, "unseen", payload))
+			ph.continueAt(s.start())
+			assert.Empty(s, s.published(limit-time.Millisecond), payload)
+			assert.Len(s, s.published(time.Millisecond), 1, payload)
+		})
+	}
+}
+
+func TestLoneProcessHoldsNoAlertForLong(t *testing.T) {
+	play(t, func(s *site) {
+		old := s.start()
+		ph := old.login()
+		ph.State()
+		old.stop()
+		ph.queue = append(ph.queue, message(romeo, juliet, "unseen", text))
+		ph.continueAt(s.start())
+		assert.Len(s, s.published(300*time.Millisecond), 1)
+	})
+}
+
+func TestNewAlertsWaitForNoHeldOne(t *testing.T) {
+	for _, payload := range []string{text, call} {
+		play(t, func(s *site) {
+			ph := s.start().sleeper()
+			next := s.start()
+			ph.continueAt(next)
+			next.Message(nurse, "n", message(romeo, nurse, "n", text))
+			rings := s.published(300 * time.Millisecond)
+			require.Len(s, rings, 1)
+			assert.Equal(s, nurse, rings[0].Account)
+
+			ph.gets("new", payload)
+			assert.Len(s, s.published(300*time.Millisecond), 1, payload)
+		})
+	}
+}
+
+// The alert waits only for the push service when the queue is reported.
+func TestRestoredQueueHoldsNoEarlierAlert(t *testing.T) {
+	play(t, func(s *site) {
+		s.config.Policy = push.Policy{RetryMin: time.Second, RetryMax: time.Second}
+		ph := s.start().sleeper()
+		next := s.start()
+		s.fail()
+		next.Message(juliet, "new", message(romeo, juliet, "new", text))
+		time.Sleep(500 * time.Millisecond)
+		ph.continueAt(next)
+		s.repair()
+		assert.Len(s, s.published(time.Minute), 1)
+	})
+}
+
+func TestResumptionCancelsAHeldAlert(t *testing.T) {
+	play(t, func(s *site) {
+		ph := s.start().sleeper()
+		ph.continueAt(s.start())
+		time.Sleep(time.Second)
+		ph.Resumed(1)
+		assert.Empty(s, s.published(10*time.Minute))
+	})
+}
