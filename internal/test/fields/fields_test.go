@@ -40,8 +40,15 @@ Reply         trace:Writer.Reply
 Reply         trace:readPublish
 rareState     registration.pruneRare countFrom
 
+accountState  accountState.adopt name lastClaimSeq chatChanges loaded
+rareAccount   accountState.Interrupted prepared closedBeforeLoad
+chatMemory    accountState.adoptChats answers
+registration  accountState.adopt Options Wishes Client enabled succeeded retriedAt barred
+rareState     accountState.adopt health countFrom failure
+
 internal/pace:batch           internal/pace:batch.merge session noRetry
 internal/pace:batch           internal/pace:Codec.Orphan
+internal/pace:Pacer           internal/pace:Pacer.Inherit wantedUntil senders textCuts delayEnded
 internal/chats:Memory         internal/chats:Memory.Adopt
 internal/chats:Memory         internal/chats:Memory.Code
 internal/chats:Memory         internal/chats:Memory.IsEmpty
@@ -122,7 +129,8 @@ func TestLists(t *testing.T) {
 // TestEventFields checks that recordings have each field of each event, and
 // that the Engine copies the slices of an event that it keeps.
 func TestEventFields(t *testing.T) {
-	onlyForClusters := []string{"Received"}
+	// No Decision depends on these fields.
+	unrecorded := []string{"Received", "Restored"}
 	root := load(t, ".")
 	events := 0
 	for name, fields := range root.structs {
@@ -130,8 +138,8 @@ func TestEventFields(t *testing.T) {
 			continue
 		}
 		events++
-		check(t, name, "trace:Writer.Event", onlyForClusters)
-		check(t, name, "trace:Reader.event", onlyForClusters)
+		check(t, name, "trace:Writer.Event", unrecorded)
+		check(t, name, "trace:Reader.event", unrecorded)
 		var notSlices []string
 		for _, f := range fields {
 			if !f.isSlice {
