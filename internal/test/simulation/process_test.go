@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/relay"
 )
 
 // This file contains a process of the server, and what the calls of its Store,
@@ -15,6 +16,12 @@ import (
 type process struct {
 	*server
 	engine *push.Engine
+	// other is the other process of its latest rolling update, or nil.
+	other    *process
+	exchange *relay.Exchange
+	// linkedUntil is when its connections to the push services have closed,
+	// after its end.
+	linkedUntil time.Duration
 	// ended is set when it has exited. Its calls then have no effect.
 	ended  bool
 	writes int // the running calls of Update and Keep that have no trouble

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/relay"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -62,6 +63,10 @@ func (p *process) Publish(ctx context.Context, n *push.Notification) (err error)
 		err = p.suffer(ctx, tr)
 	} else {
 		err = p.wait(ctx, 50*time.Millisecond)
+		if err == nil && p.other.isLinked() && (d.user.number+len(d.publishes))%2 == 0 {
+			d.note(d.user, "%s's reply arrives at the other process", d.name)
+			err = p.awaitReplyFrom(ctx, p.other)
+		}
 	}
 	if err == nil && d.hasOldSecret(n) {
 		d.note(d.user, "%s's old secret is refused", d.name)
@@ -69,6 +74,38 @@ func (p *process) Publish(ctx context.Context, n *push.Notification) (err error)
 	}
 	return err
 }
+
+// lingers is how long a stopped process still gets replies.
+const lingers = 5 * time.Second
+
+// isLinked reports whether a push service can reply to p, which can be nil.
+func (p *process) isLinked() bool { return p != nil && (!p.ended || p.now() < p.linkedUntil) }
+
+// awaitReplyFrom lets a reply for p arrive at another process, and waits for it
+// as a Router does.
+func (p *process) awaitReplyFrom(ctx context.Context, other *process) (err error) {
+	id := p.exchange.NewID(nil)
+	arrived := make(arrival, 1)
+	p.exchange.Await(id, arrived)
+	defer p.exchange.Forget(id)
+	other.exchange.Pass(relay.Reply{ID: id})
+	p.unlocked(func() {
+		select {
+		case <-arrived:
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	})
+	if p.ended {
+		return errEnded
+	}
+	return err
+}
+
+// arrival implements relay.Waiter.
+type arrival chan struct{}
+
+func (a arrival) Receive(relay.Reply) { a <- struct{}{} }
 
 // published records the end of a publish, and the pause that may follow it.
 func (d *device) published(pub *publish, n *push.Notification, err error, isIgnored bool) {

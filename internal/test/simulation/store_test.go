@@ -29,7 +29,7 @@ var storeMethods = []part{storeList, storeEnable, storeRemove, storeUpdate, stor
 func (p *process) store() push.Store {
 	var store push.Store = &double.Store{Store: p.db, Before: p.callStore}
 	if p.overlaps {
-		store = store.(*double.Store).Full().WithLeaser(p.db)
+		store = store.(*double.Store).Full().WithMailbox(p.db, &p.mailbox)
 	} else if p.keeper {
 		store = store.(*double.Store).Full()
 	}
