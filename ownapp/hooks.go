@@ -16,7 +16,7 @@ type hooks struct {
 	next         push.Publisher // the server's own, or nil
 	veto         push.Vetoer    // the server's own, or nil
 	sharedTokens bool
-	owner        ownerCheck
+	taken        takenCheck
 }
 
 // Publish passes n to the Publisher of its service.
@@ -43,7 +43,7 @@ func (h *hooks) VetoPublish(ctx context.Context, n *push.Notification) string {
 	if h.veto != nil {
 		reason = h.veto.VetoPublish(ctx, n)
 	}
-	if reason == "" && h.own.serves(n.Service) && h.owner.isTaken(ctx, n.Account, n.Key) {
+	if reason == "" && h.own.serves(n.Service) && h.taken.isTaken(ctx, n.Account, n.Key) {
 		return vetoTaken
 	}
 	h.own.delay(n)

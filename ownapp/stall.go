@@ -7,7 +7,7 @@ import (
 	"github.com/xmpp-push/push/internal/hostcall"
 )
 
-// This file spares a stalled database the reads of an ownerCheck. Each read
+// This file spares a stalled database the reads of a takenCheck. Each read
 // that times out can cost a new login, because pgx closes the connection of a
 // canceled query (package pgconn, "Context Support").
 
@@ -20,7 +20,7 @@ const (
 	stallMemory = 20 * time.Second
 )
 
-// A stallGuard admits one read per ownerReadTimeout while the Store is stalled.
+// A stallGuard admits one read per takenReadTimeout while the Store is stalled.
 // That read is the probe.
 type stallGuard struct {
 	// mu guards the fields below.
@@ -61,7 +61,7 @@ func (g *stallGuard) enter() (ended <-chan struct{}, patience time.Duration) {
 		return nil, 0
 	}
 	age := time.Since(g.probedAt)
-	if age >= ownerReadTimeout {
+	if age >= takenReadTimeout {
 		g.probedAt = time.Now()
 		return nil, 0
 	}

@@ -98,7 +98,7 @@ func TestBurstIsCheckedAfterTimeouts(t *testing.T) {
 			}
 			store.toHang.Store(int32(c.timeouts))
 			w.writeToUsers(sold, c.timeouts, "second")
-			require.Equal(t, c.timeouts, len(w.after(ownerReadTimeout+c.pause+time.Millisecond)))
+			require.Equal(t, c.timeouts, len(w.after(takenReadTimeout+c.pause+time.Millisecond)))
 			store.toHang.Store(int32(c.dead))
 			w.writeToUsers(0, sold, "second")
 			assert.Equal(t, c.dead, len(w.after(time.Second)), "unchecked texts")

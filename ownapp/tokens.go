@@ -19,7 +19,7 @@ type Tokens struct {
 	// ID or a registration token.
 	//
 	// Token is the node of the registration, so the inspector shows it. A user
-	// who knows it can take it from its owner, who then gets no alerts until
+	// who knows it can take it from its holder, who then gets no alerts until
 	// her app registers it again.
 	Token string `json:"token"`
 	// VoIP is the token of Apple's PushKit, in hex. If empty, a call is sent as

@@ -129,22 +129,22 @@ func (l *Link) incomingStreams(authenticated bool) []*incoming {
 	return list
 }
 
-// evict ends the oldest stream of the owner with the most candidates. The
-// oldest candidate must come first. If owners have equally many, evict spares
+// evict ends the oldest stream of the opener with the most candidates. The
+// oldest candidate must come first. If openers have equally many, evict spares
 // those that are peers. So a stranger displaces only its own streams, even
 // behind a proxy, where it has the same address as the push services. l.mu must
 // be held.
 func (l *Link) evict(candidates []*incoming) {
-	owners := make([]owner, len(candidates))
-	count := make(map[owner]int)
+	openers := make([]opener, len(candidates))
+	count := make(map[opener]int)
 	for i, in := range candidates {
-		owners[i] = l.ownerOf(in)
-		count[owners[i]]++
+		openers[i] = l.openerOf(in)
+		count[openers[i]]++
 	}
 	worst := 0
-	for i, o := range owners {
-		more := count[o] - count[owners[worst]]
-		sparesPeer := owners[worst].isPeer && !o.isPeer
+	for i, o := range openers {
+		more := count[o] - count[openers[worst]]
+		sparesPeer := openers[worst].isPeer && !o.isPeer
 		if more > 0 || more == 0 && sparesPeer {
 			worst = i
 		}
@@ -153,20 +153,20 @@ func (l *Link) evict(candidates []*incoming) {
 	l.incoming = without(l.incoming, candidates[worst])
 }
 
-// An owner is the best guess at who has opened an incoming stream.
-type owner struct {
+// An opener is the best guess at who has opened an incoming stream.
+type opener struct {
 	isPeer bool
 	name   string // the peer's domain, or else incoming.origin
 }
 
-// ownerOf returns the owner of a stream. l.mu must be held.
-func (l *Link) ownerOf(in *incoming) owner {
+// openerOf returns the opener of a stream. l.mu must be held.
+func (l *Link) openerOf(in *incoming) opener {
 	for _, domain := range in.domains {
 		if l.peers[domain] != nil {
-			return owner{isPeer: true, name: domain}
+			return opener{isPeer: true, name: domain}
 		}
 	}
-	return owner{name: in.origin}
+	return opener{name: in.origin}
 }
 
 const (

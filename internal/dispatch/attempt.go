@@ -23,7 +23,7 @@ const (
 	// to the push service.
 	maxHanging = 64
 	// maxHangingPerAccount is the part of maxHanging that one account can use.
-	// The Owner cannot ensure that, because it no longer knows of an abandoned
+	// The Source cannot ensure that, because it no longer knows of an abandoned
 	// attempt.
 	maxHangingPerAccount = maxHanging / 4
 )
@@ -87,13 +87,13 @@ func (a *Attempt) IsCanceled() bool { return a.overtaken.IsSet() || a.s.HasStopp
 
 // Take records that the Job has taken a notification, which includes all
 // Requests so far. The first try has the number 1. The times due and now can be
-// those of another clock than the Owner's.
+// those of another clock than the Source's.
 //
 // If the push service was broken or busy in the second half of the wait, Take
 // returns that as a cause.
 func (a *Attempt) Take(try int, due, now time.Time) waitfor.Cause {
 	s, v := a.s, a.service
-	halfway := unixtime.ToInstant(s.owner.Now().Add(due.Sub(now) / 2))
+	halfway := unixtime.ToInstant(s.source.Now().Add(due.Sub(now) / 2))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a.takenAt = unixtime.ToInstant(now)
@@ -202,7 +202,7 @@ func (w watcher) Overrun() {
 	s, v := w.s, w.service
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := s.owner.Now()
+	now := s.source.Now()
 	w.hangs = true
 	v.hanging++
 	v.freeSlot(w.Attempt, hung, now)
@@ -219,7 +219,7 @@ func (a *Attempt) abandon() {
 	s.ops.Add(1)
 	defer s.ops.Add(-1)
 	s.mu.Lock()
-	r, ok := a.report(hung, s.owner.Now())
+	r, ok := a.report(hung, s.source.Now())
 	s.mu.Unlock()
 	if ok {
 		a.job.Abandon(r)
@@ -266,7 +266,7 @@ func (a *Attempt) End(e Ending) (_ Report, ok bool) {
 	s, v := a.s, a.service
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := s.owner.Now()
+	now := s.source.Now()
 	if !a.sending || a.wasCutShort && e.NoReply && e.Result == sendqueue.Missing {
 		e.Result = sendqueue.Unsent
 	}

@@ -49,8 +49,8 @@ func after(d time.Duration, e Ending) publisher {
 	}
 }
 
-// An owner is the Owner in a test. It logs what its Jobs do.
-type owner struct {
+// An source is the Source in a test. It logs what its Jobs do.
+type source struct {
 	*Scheduler
 	start   time.Time
 	ops     hostcall.Operations
@@ -66,9 +66,9 @@ type owner struct {
 
 // run runs a test in virtual time. A service is broken after two accounts have
 // got no reply, and its first pause takes ten seconds.
-func run(t *testing.T, slots int, publish publisher, test func(t *testing.T, o *owner)) {
+func run(t *testing.T, slots int, publish publisher, test func(t *testing.T, o *source)) {
 	synctest.Test(t, func(t *testing.T) {
-		o := &owner{start: time.Now(), publish: publish, waited: make(map[string]waitfor.Cause)}
+		o := &source{start: time.Now(), publish: publish, waited: make(map[string]waitfor.Cause)}
 		o.ops.Idle = make(chan struct{}, 1)
 		o.f.MaxHanging = 1000
 		ctx, cancel := context.WithCancel(t.Context())
@@ -84,9 +84,9 @@ func run(t *testing.T, slots int, publish publisher, test func(t *testing.T, o *
 	})
 }
 
-func (o *owner) Now() time.Time { return time.Now() }
+func (o *source) Now() time.Time { return time.Now() }
 
-func (o *owner) NewJob() Job { return &job{o: o} }
+func (o *source) NewJob() Job { return &job{o: o} }
 
 // request returns a Request for the phone of an account.
 func request(account string) Request {
@@ -98,7 +98,7 @@ func request(account string) Request {
 }
 
 // add adds a Request for each account, and lets its attempt start.
-func (o *owner) add(accounts ...string) {
+func (o *source) add(accounts ...string) {
 	for _, account := range accounts {
 		o.Add(request(account))
 		synctest.Wait()
@@ -106,7 +106,7 @@ func (o *owner) add(accounts ...string) {
 }
 
 // wait lets time pass, and returns the new lines of the log.
-func (o *owner) wait(d time.Duration) []string {
+func (o *source) wait(d time.Duration) []string {
 	time.Sleep(d)
 	synctest.Wait()
 	o.mu.Lock()
@@ -118,7 +118,7 @@ func (o *owner) wait(d time.Duration) []string {
 
 type job struct {
 	Attempt
-	o       *owner
+	o       *source
 	account string
 }
 
@@ -168,7 +168,7 @@ func TestExample(t *testing.T) {
 		}
 		return after(180*ms, accepted)(ctx, account)
 	}
-	run(t, 1, publish, func(t *testing.T, o *owner) {
+	run(t, 1, publish, func(t *testing.T, o *source) {
 		release = make(chan struct{})
 		o.hooks = map[string]time.Duration{"juliet": 50 * ms}
 		o.add("juliet", "romeo")
@@ -188,7 +188,7 @@ func TestExample(t *testing.T) {
 }
 
 func TestAddAndRemove(t *testing.T) {
-	run(t, 1, after(100*ms, accepted), func(t *testing.T, o *owner) {
+	run(t, 1, after(100*ms, accepted), func(t *testing.T, o *source) {
 		o.add("a", "b", "c", "c", "d")
 		front := request("e")
 		front.HadTurn = true
@@ -204,7 +204,7 @@ func TestAddAndRemove(t *testing.T) {
 }
 
 func TestOneAttemptForEachDevice(t *testing.T) {
-	run(t, 8, after(100*ms, accepted), func(t *testing.T, o *owner) {
+	run(t, 8, after(100*ms, accepted), func(t *testing.T, o *source) {
 		o.add("a", "b", "a", "b")
 		o.Remove(serviceName, request("b").Device)
 		assert.Equal(t, []string{"0s a sends", "0s b sends", "100ms a sends"}, o.wait(time.Second))
@@ -213,7 +213,7 @@ func TestOneAttemptForEachDevice(t *testing.T) {
 
 func TestAwaitSlotGivesUp(t *testing.T) {
 	publish := after(2500*ms, accepted)
-	run(t, 1, publish, func(t *testing.T, o *owner) {
+	run(t, 1, publish, func(t *testing.T, o *source) {
 		o.hooks = map[string]time.Duration{"a": 100 * ms}
 		first := request("a")
 		first.Ticket.Lane = sendqueue.Retry
@@ -227,7 +227,7 @@ func TestAwaitSlotGivesUp(t *testing.T) {
 // TestOvertake checks that a Request can cut the wait for a reply short, and
 // that this does not count against the service.
 func TestOvertake(t *testing.T) {
-	run(t, 8, after(time.Minute, accepted), func(t *testing.T, o *owner) {
+	run(t, 8, after(time.Minute, accepted), func(t *testing.T, o *source) {
 		o.add("a", "b")
 		for _, account := range []string{"a", "b"} {
 			r := request(account)
@@ -241,7 +241,7 @@ func TestOvertake(t *testing.T) {
 }
 
 func TestBrokenService(t *testing.T) {
-	run(t, 8, after(ms, missing), func(t *testing.T, o *owner) {
+	run(t, 8, after(ms, missing), func(t *testing.T, o *source) {
 		o.add("a@example.com", "b@example.com", "z@example.com")
 		o.wait(time.Second)
 		assert.Equal(t, []Status{{Service: serviceName, Broken: true}}, o.Services())
@@ -270,7 +270,7 @@ func TestHangingAttemptsOfOneAccount(t *testing.T) {
 		<-release
 		return missing
 	}
-	run(t, 64, hang, func(t *testing.T, o *owner) {
+	run(t, 64, hang, func(t *testing.T, o *source) {
 		release = make(chan struct{})
 		defer close(release)
 		r := request("a")
@@ -285,7 +285,7 @@ func TestHangingAttemptsOfOneAccount(t *testing.T) {
 }
 
 func TestStop(t *testing.T) {
-	run(t, 2, after(100*ms, accepted), func(t *testing.T, o *owner) {
+	run(t, 2, after(100*ms, accepted), func(t *testing.T, o *source) {
 		o.add("a")
 		o.wait(50 * ms)
 		o.add("b", "c")
@@ -311,7 +311,7 @@ func TestUnusedServiceIsForgotten(t *testing.T) {
 		{refused, warnEvery},
 		{Ending{Result: sendqueue.Refused, KeepFor: 2 * time.Hour}, 2 * time.Hour},
 	} {
-		run(t, 1, after(ms, tt.ending), func(t *testing.T, o *owner) {
+		run(t, 1, after(ms, tt.ending), func(t *testing.T, o *source) {
 			o.add("a")
 			o.wait(tt.kept)
 			assert.Len(t, o.Services(), 1, "%+v", tt.ending)
@@ -322,7 +322,7 @@ func TestUnusedServiceIsForgotten(t *testing.T) {
 }
 
 func TestOutageWarning(t *testing.T) {
-	run(t, 8, after(ms, refused), func(t *testing.T, o *owner) {
+	run(t, 8, after(ms, refused), func(t *testing.T, o *source) {
 		var minutes []int
 		for minute := range 70 {
 			o.reports = nil
@@ -349,7 +349,7 @@ func TestExpectedPings(t *testing.T) {
 		}
 		return ending
 	}
-	run(t, 8, publish, func(t *testing.T, o *owner) {
+	run(t, 8, publish, func(t *testing.T, o *source) {
 		r := request("a")
 		r.Ticket.IsSilent = true
 		var got []bool

@@ -2,17 +2,17 @@
 // goroutine for each notification whose turn has come, and keeps slow or
 // hanging publishes from delaying the others. It does not know what a
 // notification contains, or how it is sent. That is the business of its
-// [Owner].
+// [Source].
 //
 // A publish is the request that asks a push service to wake a device. While it
-// waits for its reply, it has one of the service's slots. The Owner calls two
+// waits for its reply, it has one of the service's slots. The Source calls two
 // kinds of the embedding server's code, and both can be slow. Hooks complete or
 // veto a notification. The Publisher then sends it, and waits for the reply.
 //
 // # An example
 //
 // A push service has one slot. The notifications of Juliet and Romeo become due
-// together, and the Owner passes them to [Scheduler.Add]. Each gets a [Job],
+// together, and the Source passes them to [Scheduler.Add]. Each gets a [Job],
 // which leads its [Attempt] through the steps Take, AwaitSlot, Send and End.
 //
 //	 time  Juliet's attempt               Romeo's attempt

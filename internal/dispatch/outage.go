@@ -8,7 +8,7 @@ import (
 	"github.com/xmpp-push/push/internal/unixtime"
 )
 
-// This file decides when the Owner warns that a push service fails for
+// This file decides when the Source warns that a push service fails for
 // everybody, for example because a key has expired. Single failures cause no
 // warning.
 

@@ -44,14 +44,14 @@ type listener struct{ *Attempt }
 func (l listener) WantsPing() bool {
 	l.s.mu.Lock()
 	defer l.s.mu.Unlock()
-	return l.service.queue.WantsPing(l.publish, l.s.owner.Now())
+	return l.service.queue.WantsPing(l.publish, l.s.source.Now())
 }
 
 // AnswersPings implements feedback.Listener.
 func (l listener) AnswersPings() bool {
 	l.s.mu.Lock()
 	defer l.s.mu.Unlock()
-	return unixtime.ToInstant(l.s.owner.Now()) < l.service.expectsPingsUntil
+	return unixtime.ToInstant(l.s.source.Now()) < l.service.expectsPingsUntil
 }
 
 // Arrived implements feedback.Listener.

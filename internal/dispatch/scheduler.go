@@ -13,16 +13,16 @@ import (
 	"github.com/xmpp-push/push/internal/namemap"
 )
 
-// An Owner has the notifications. A Scheduler can hold its lock while it calls
+// A Source has the notifications. A Scheduler can hold its lock while it calls
 // the methods, so they must not block or call the Scheduler.
-type Owner interface {
+type Source interface {
 	// Now returns the time.
 	Now() time.Time
 	// NewJob returns a Job whose Attempt is zero.
 	NewJob() Job
 }
 
-// A Job is the Owner's part of an attempt. It embeds its [Attempt], so that
+// A Job is the Source's part of an attempt. It embeds its [Attempt], so that
 // both need only one allocation. Its methods may block.
 type Job interface {
 	// Run makes the attempt for a device in a goroutine of its own, and must
@@ -39,7 +39,7 @@ type Job interface {
 // A Scheduler has a queue for each push service. It is safe for simultaneous
 // use. Its methods do not block, and can be called with other locks held.
 type Scheduler struct {
-	owner  Owner
+	source Source
 	limits sendqueue.Limits
 	ops    *hostcall.Operations
 
@@ -65,10 +65,10 @@ type Scheduler struct {
 
 // New returns a Scheduler whose queues have the given limits. MaxLent must be
 // zero if no step before Attempt.Send can be slow. The Scheduler counts in ops
-// each Job that runs and does not hang. After the end of ctx, the Owner must
+// each Job that runs and does not hang. After the end of ctx, the Source must
 // call StopTimers.
-func New(ctx context.Context, o Owner, l sendqueue.Limits, ops *hostcall.Operations) *Scheduler {
-	s := &Scheduler{owner: o, limits: l, ops: ops, ctx: ctx, share: 1}
+func New(ctx context.Context, source Source, l sendqueue.Limits, ops *hostcall.Operations) *Scheduler {
+	s := &Scheduler{source: source, limits: l, ops: ops, ctx: ctx, share: 1}
 	s.replyCtx, s.cancelPublishes = context.WithCancel(ctx)
 	s.sendCtx, s.stopSending = context.WithCancel(s.replyCtx)
 	return s
@@ -147,7 +147,7 @@ func (s *Scheduler) SetShare(share float64) {
 // s.mu must be held.
 func (s *Scheduler) startAttempts(v *service) {
 	for v.hanging < maxHanging && !s.HasStoppedSending() {
-		now := s.owner.Now()
+		now := s.source.Now()
 		p, retryAt := v.queue.Next(now)
 		if p == nil {
 			s.startAttemptsAt(v, retryAt, now)
@@ -164,7 +164,7 @@ func (s *Scheduler) startAttempts(v *service) {
 // startAttempt starts the attempt for a publish that has got a slot. s.mu must
 // be held.
 func (s *Scheduler) startAttempt(v *service, p *sendqueue.Publish) {
-	job := s.owner.NewJob()
+	job := s.source.NewJob()
 	a := job.attempt()
 	*a = Attempt{job: job, s: s, service: v, publish: p}
 	a.work.CallWaits().Set(p.Lane == sendqueue.Call)
@@ -221,7 +221,7 @@ func (s *Scheduler) Services() []Status {
 }
 
 // This part stops the work. Its methods stand in the order of a gentle stop, in
-// which the Owner waits between them. A quick stop needs only CancelPublishes
+// which the Source waits between them. A quick stop needs only CancelPublishes
 // and StopTimers.
 
 // EndPauses tries each broken service now, without waiting for the end of its

@@ -32,7 +32,7 @@ type service struct {
 	// failedDomains contains the accounts' domains whose latest publish has got
 	// no reply.
 	failedDomains map[string]bool
-	// outage decides when the Owner warns of failures.
+	// outage decides when the Source warns of failures.
 	outage outageWarning
 }
 
@@ -64,7 +64,7 @@ func (s *Scheduler) ensureService(name string) *service {
 func (s *Scheduler) sweep() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now := unixtime.ToInstant(s.owner.Now())
+	now := unixtime.ToInstant(s.source.Now())
 	for name, v := range s.services.All() {
 		if v.queue.Waiting() == 0 && len(v.attempts) == 0 && now > v.keepUntil {
 			s.services.Delete(name)

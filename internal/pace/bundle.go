@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// This file shows the stanzas of a notification to the owner.
+// This file shows the stanzas of a notification to the caller.
 
 // A Bundle is a view of stanzas that wait, are in flight, or have left a Pacer.
 // A view of pending stanzas is valid until the Pacer changes.
@@ -53,7 +53,7 @@ func (b Bundle[S, C]) ContainsFrom(session S, id uint64) bool {
 type Counts struct {
 	All    int
 	Alerts int // the important and urgent ones
-	// UnreadWithoutID is the number of unread stanzas without an ID. The owner
+	// UnreadWithoutID is the number of unread stanzas without an ID. The caller
 	// can count the other unread ones by their IDs.
 	UnreadWithoutID int64
 }

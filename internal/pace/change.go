@@ -23,7 +23,7 @@ func (p *Pacer[S, C]) ChangeSettings(old, cfg *Settings, oldInterval, interval t
 
 // Restart prepares a Pacer that another process has left behind. A retry is due
 // at once. Times that are too far in the future, because the clock was set
-// back, are replaced by the latest possible ones. The owner must first end a
+// back, are replaced by the latest possible ones. The caller must first end a
 // publish in flight with the outcome Lost.
 func (p *Pacer[S, C]) Restart(now time.Time, interval time.Duration) {
 	for i := range p.waiting {

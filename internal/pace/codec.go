@@ -12,9 +12,9 @@ import (
 
 // This file writes Pacers into an account's snapshot, and reads them.
 //
-// The owner assigns the tags of the sections, and calls one method for each of
+// The caller assigns the tags of the sections, and calls one method for each of
 // its devices in each. The argument index identifies the device in that
-// section. A section that needs values of the owner has a method of its own.
+// section. A section that needs values of the caller has a method of its own.
 // To code a value means to write or to read it; see package snapshot. The bytes
 // of a section must never change.
 
@@ -35,7 +35,7 @@ func (c *Codec[S, C]) HasState(p *Pacer[S, C]) bool {
 }
 
 // State codes the pending notifications and their waits, within an entry of the
-// owner. It must come before all other sections. The argument hasUnread says
+// caller. It must come before all other sections. The argument hasUnread says
 // whether the device has unread stanzas.
 func (c *Codec[S, C]) State(p *Pacer[S, C], hasUnread bool) {
 	t := &p.throttle
@@ -83,7 +83,7 @@ func (c *Codec[S, C]) Badge(index int, p *Pacer[S, C], hasUnread bool) {
 }
 
 // Delays codes the host's delay, the grace period, the ends of calls, and a
-// flag of the owner. It reports whether there is an entry, in which the owner's
+// flag of the caller. It reports whether there is an entry, in which the caller's
 // further values follow. The argument hasMore says whether it has any.
 func (c *Codec[S, C]) Delays(index int, p *Pacer[S, C], flag *bool, hasMore bool) bool {
 	waiting := p.waiting.hasCallEnd()
@@ -106,7 +106,7 @@ func (c *Codec[S, C]) Delays(index int, p *Pacer[S, C], flag *bool, hasMore bool
 	return true
 }
 
-// A Section is a part of a Pacer's state that needs nothing from the owner.
+// A Section is a part of a Pacer's state that needs nothing from the caller.
 // Older versions skip the sections that they do not know. So each comment says
 // what happens without its section.
 type Section uint8
@@ -237,7 +237,7 @@ func (c *Codec[S, C]) parts(index int, p *Pacer[S, C]) {
 }
 
 // Contents codes the contents that match, and their parts if withPart is set.
-// With match, the owner can give each kind of content a section of its own.
+// With match, the caller can give each kind of content a section of its own.
 // The function code writes or reads one content. If it returns false for one
 // that it has read, that one is skipped.
 func (c *Codec[S, C]) Contents(

@@ -180,7 +180,7 @@ func TestCodecRoundTrip(t *testing.T) {
 	findFields(isSet, reflect.ValueOf(p))
 	var unset []string
 	for name, ok := range isSet {
-		if !ok && !strings.HasPrefix(name, "content.") { // the owner codes a content
+		if !ok && !strings.HasPrefix(name, "content.") { // the caller codes a content
 			unset = append(unset, name)
 		}
 	}

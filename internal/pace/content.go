@@ -12,7 +12,7 @@ import (
 // can accept each content separately, so they are numbered as the parts of the
 // notification. A batch is said to carry the contents.
 
-// Content is the constraint for C, the owner's description of a stanza.
+// Content is the constraint for C, the caller's description of a stanza.
 type Content[C any] interface {
 	// Class returns the class of the stanza.
 	Class() Class
@@ -133,7 +133,7 @@ func (b *batch[S, C]) partOfText() uint8 {
 
 // AcceptParts removes the parts of the publish in flight that the push service
 // has accepted, so that a retry sends only the others. The index of a part is
-// its number minus one. The owner calls AcceptParts before End.
+// its number minus one. The caller calls AcceptParts before End.
 func (p *Pacer[S, C]) AcceptParts(accepted [MaxContents]bool) {
 	p.flight.takeStanzas(func(b *batch[S, C]) batch[S, C] { return b.takeAccepted(accepted) })
 	p.throttle.restartTries()

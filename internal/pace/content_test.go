@@ -6,7 +6,7 @@ import (
 )
 
 // text returns the text of the publish in flight.
-func (o *owner) text() Text {
+func (o *caller) text() Text {
 	shown, _ := o.Flight().Text(o.Flight().Class())
 	return shown
 }
@@ -22,29 +22,29 @@ func TestText(t *testing.T) {
 	first := Text{Sender: "sender 1", Body: "body 1"}
 	second := Text{Sender: "sender 2", Body: "body 2"}
 	for name, c := range map[string]struct {
-		event func(*owner)
+		event func(*caller)
 		want  Text
 	}{
-		"newer message":  {func(o *owner) { o.message(2) }, second},
-		"marker":         {func(o *owner) { o.marker(2) }, first},
-		"other session":  {func(o *owner) { o.session = "b"; o.marker(2) }, first},
-		"withdrawn call": {func(o *owner) { o.call(2); o.Withdraw(is(2), read) }, first},
-		"read":           {func(o *owner) { o.message(2); o.Withdraw(is(2), read) }, Text{}},
+		"newer message":  {func(o *caller) { o.message(2) }, second},
+		"marker":         {func(o *caller) { o.marker(2) }, first},
+		"other session":  {func(o *caller) { o.session = "b"; o.marker(2) }, first},
+		"withdrawn call": {func(o *caller) { o.call(2); o.Withdraw(is(2), read) }, first},
+		"read":           {func(o *caller) { o.message(2); o.Withdraw(is(2), read) }, Text{}},
 		"correction": {
-			func(o *owner) { o.CorrectText(idOf(1), "new"); o.CorrectText(idOf(2), "other") },
+			func(o *caller) { o.CorrectText(idOf(1), "new"); o.CorrectText(idOf(2), "other") },
 			Text{Sender: "sender 1", Body: "new"},
 		},
 		"only a marker": {
-			func(o *owner) { o.Withdraw(is(1), read); o.marker(2) }, Text{Sender: "sender 2"},
+			func(o *caller) { o.Withdraw(is(1), read); o.marker(2) }, Text{Sender: "sender 2"},
 		},
 		"read, and a marker": {
-			func(o *owner) { o.message(2); o.Withdraw(is(2), read); o.marker(3) }, Text{},
+			func(o *caller) { o.message(2); o.Withdraw(is(2), read); o.marker(3) }, Text{},
 		},
 		"no body": {
-			func(o *owner) { o.cfg.ShowsBody = false; o.message(2) }, Text{Sender: "sender 2"},
+			func(o *caller) { o.cfg.ShowsBody = false; o.message(2) }, Text{Sender: "sender 2"},
 		},
 		"no sender": {
-			func(o *owner) { o.cfg.ShowsSender = false; o.message(2) }, Text{Body: "body 2"},
+			func(o *caller) { o.cfg.ShowsSender = false; o.message(2) }, Text{Body: "body 2"},
 		},
 	} {
 		o := newOwner(t)

@@ -1,9 +1,9 @@
 // Package pace decides when the notification of a device is sent, repeated or
 // dropped. It has no clock, sends nothing, and cannot read a stanza.
 //
-// Each device has a [Pacer]. Its owner adds the stanzas that must notify the
+// Each device has a [Pacer]. Its caller adds the stanzas that must notify the
 // device, and withdraws those that the user has seen elsewhere. All stanzas
-// that wait leave in one publish. The owner does in effect this:
+// that wait leave in one publish. The caller does in effect this:
 //
 //	p.Add(stanza)
 //	p.Schedule(timing)
@@ -37,11 +37,11 @@
 //
 // What a Pacer cannot know comes as a value: the operator's [Settings], the
 // traits of the [Device], and what the [User] is doing. Stanzas that leave come
-// back as a [Bundle], so that the owner can report them.
+// back as a [Bundle], so that the caller can report them.
 //
 // Each file answers one question:
 //
-//	facts.go     What does the owner tell a Pacer?
+//	facts.go     What does the caller tell a Pacer?
 //	pacer.go     What waits for a device, and what is in flight?
 //	add.go       How do stanzas join the notification?
 //	due.go       When is it sent?
@@ -54,21 +54,20 @@
 //	text.go      Which sender and text does it show?
 //	content.go   Which stanzas does it include?
 //	change.go    What if the settings, the process or the registration change?
-//	bundle.go    What does the owner see of its stanzas?
+//	bundle.go    What does the caller see of its stanzas?
 //	status.go    What do operators see?
 //	batch*.go    How are its stanzas stored and counted?
 //	codec.go     How are they written into a snapshot?
 //
 // The comments use these words:
 //
-//	owner         the code that calls a Pacer
 //	host          the XMPP server; it can veto or delay a publish
 //	publish       one try to hand a notification to the device's push service
 //	registration  a device's request to be notified; each has a Pacer
 //	enable        the message in which a client makes or repeats that request
 //	session       a client's XMPP session, which outlasts its connection
 //	event         one report of the host, which can bring several stanzas
-//	ID            the hash by which the owner recognises a stanza
+//	ID            the hash by which the caller recognises a stanza
 //	snapshot      the bytes in which an account's state survives a restart
 //
 // A comment that begins with "Limit" names a case in which the result is known

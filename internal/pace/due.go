@@ -18,7 +18,7 @@ import (
 //	a user who wants no alert    quietTime        a call, or its end
 //	another process's memory     User.HeldUntil
 
-// A Turn says what the owner can send to the device now. A push service has a
+// A Turn says what the caller can send to the device now. A push service has a
 // limited number of slots, and each publish in flight takes one.
 type Turn uint8
 
@@ -30,7 +30,7 @@ const (
 	AnySlot              // any notification
 )
 
-// A Step is what the owner must do for the waiting notification.
+// A Step is what the caller must do for the waiting notification.
 type Step uint8
 
 // These are the steps.

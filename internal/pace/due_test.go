@@ -75,14 +75,14 @@ func TestTurns(t *testing.T) {
 
 func TestOvertake(t *testing.T) {
 	for name, c := range map[string]struct {
-		first, second func(*owner, int)
+		first, second func(*caller, int)
 		overtakes     bool
 	}{
-		"message after marker":  {(*owner).marker, (*owner).message, true},
-		"call after message":    {(*owner).message, (*owner).call, true},
-		"end after call":        {(*owner).call, (*owner).hangUp, true},
-		"message after message": {(*owner).message, (*owner).message, false},
-		"marker after marker":   {(*owner).marker, (*owner).marker, false},
+		"message after marker":  {(*caller).marker, (*caller).message, true},
+		"call after message":    {(*caller).message, (*caller).call, true},
+		"end after call":        {(*caller).call, (*caller).hangUp, true},
+		"message after message": {(*caller).message, (*caller).message, false},
+		"marker after marker":   {(*caller).marker, (*caller).marker, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newOwner(t)

@@ -10,7 +10,7 @@ import (
 // This file begins and ends a publish.
 
 // LeaveQueue reports whether the queued notification can still be sent. It may
-// have been withdrawn or delayed since Poll returned Queue. The owner can then
+// have been withdrawn or delayed since Poll returned Queue. The caller can then
 // drop stanzas that must not be sent, and calls Begin.
 func (p *Pacer[S, C]) LeaveQueue(now time.Time, u User) bool {
 	p.dequeue()
@@ -100,7 +100,7 @@ func (p *Pacer[S, C]) Publish(now time.Time) Publish {
 	}
 }
 
-// An Outcome is what the owner makes of the reply to a publish. The comment of
+// An Outcome is what the caller makes of the reply to a publish. The comment of
 // throttle has the lengths of the waits.
 type Outcome uint8
 

@@ -170,16 +170,16 @@ func TestServiceBlock(t *testing.T) {
 }
 
 func TestHostDelay(t *testing.T) {
-	delay := func(o *owner) { o.reply(Reply{Outcome: Postponed, NotBefore: o.now.Add(time.Hour)}) }
+	delay := func(o *caller) { o.reply(Reply{Outcome: Postponed, NotBefore: o.now.Add(time.Hour)}) }
 	for name, c := range map[string]struct {
-		steps func(*owner)
+		steps func(*caller)
 		want  time.Duration
 	}{
-		"further message": {func(o *owner) { delay(o); o.message(2) }, time.Hour},
-		"call":            {func(o *owner) { delay(o); o.call(2) }, 0},
-		"ended":           {func(o *owner) { delay(o); o.EndHostDelay() }, time.Second},
-		"ended in flight": {func(o *owner) { o.EndHostDelay(); delay(o) }, time.Second},
-		"read":            {func(o *owner) { delay(o); o.Withdraw(is(1), read); o.message(2) }, 0},
+		"further message": {func(o *caller) { delay(o); o.message(2) }, time.Hour},
+		"call":            {func(o *caller) { delay(o); o.call(2) }, 0},
+		"ended":           {func(o *caller) { delay(o); o.EndHostDelay() }, time.Second},
+		"ended in flight": {func(o *caller) { o.EndHostDelay(); delay(o) }, time.Second},
+		"read":            {func(o *caller) { delay(o); o.Withdraw(is(1), read); o.message(2) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newOwner(t)

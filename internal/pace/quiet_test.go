@@ -10,9 +10,9 @@ import (
 
 const grace = 10 * time.Minute
 
-// newQuietOwner returns an owner whose user is active on another device, so
+// newQuietOwner returns a caller whose user is active on another device, so
 // that message 1 waits.
-func newQuietOwner(t *testing.T) *owner {
+func newQuietOwner(t *testing.T) *caller {
 	o := newOwner(t)
 	o.grace = grace
 	o.user.LastActive = toSeconds(o.now)
@@ -23,20 +23,20 @@ func newQuietOwner(t *testing.T) *owner {
 func TestQuietTime(t *testing.T) {
 	own := &wishes.Push2{Matches: []wishes.Match{{Grace: grace / 2}, {Grace: time.Hour}}}
 	for name, c := range map[string]struct {
-		event func(*owner)
+		event func(*caller)
 		want  time.Duration
 	}{
-		"nothing":          {func(*owner) {}, grace},
-		"active again":     {func(o *owner) { o.user.LastActive += 60 }, grace + time.Minute},
-		"do not disturb":   {func(o *owner) { o.user.DoNotDisturb = true }, forever},
-		"shorter grace":    {func(o *owner) { o.grace = time.Minute; o.message(2) }, time.Minute},
-		"longer grace":     {func(o *owner) { o.grace = time.Hour; o.message(2) }, grace},
-		"shorter MaxGrace": {func(o *owner) { o.user.MaxGrace = time.Minute }, time.Minute},
-		"client's grace":   {func(o *owner) { o.user.MaxGrace = 0; o.user.Push2 = own }, grace / 2},
-		"restart":          {func(o *owner) { o.AwaitReconnect(o.now.Add(time.Hour)) }, time.Hour},
-		"flush":            {func(o *owner) { o.Flush(o.now, FlushOptions{}) }, grace},
-		"flush with Quiet": {func(o *owner) { o.Flush(o.now, FlushOptions{Quiet: true}) }, 0},
-		"awaited stanza":   {func(o *owner) { o.add(2, Arrival{IgnoresQuiet: true}) }, 0},
+		"nothing":          {func(*caller) {}, grace},
+		"active again":     {func(o *caller) { o.user.LastActive += 60 }, grace + time.Minute},
+		"do not disturb":   {func(o *caller) { o.user.DoNotDisturb = true }, forever},
+		"shorter grace":    {func(o *caller) { o.grace = time.Minute; o.message(2) }, time.Minute},
+		"longer grace":     {func(o *caller) { o.grace = time.Hour; o.message(2) }, grace},
+		"shorter MaxGrace": {func(o *caller) { o.user.MaxGrace = time.Minute }, time.Minute},
+		"client's grace":   {func(o *caller) { o.user.MaxGrace = 0; o.user.Push2 = own }, grace / 2},
+		"restart":          {func(o *caller) { o.AwaitReconnect(o.now.Add(time.Hour)) }, time.Hour},
+		"flush":            {func(o *caller) { o.Flush(o.now, FlushOptions{}) }, grace},
+		"flush with Quiet": {func(o *caller) { o.Flush(o.now, FlushOptions{Quiet: true}) }, 0},
+		"awaited stanza":   {func(o *caller) { o.add(2, Arrival{IgnoresQuiet: true}) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newQuietOwner(t)
@@ -67,17 +67,17 @@ func TestQuietTimeBeginsInQueue(t *testing.T) {
 
 func TestFetch(t *testing.T) {
 	for name, c := range map[string]struct {
-		event func(*owner)
+		event func(*caller)
 		want  time.Duration
 		log   []string
 	}{
-		"stays connected": {func(*owner) {}, forever, []string{"fetched [1]"}},
+		"stays connected": {func(*caller) {}, forever, []string{"fetched [1]"}},
 		"do not disturb": {
-			func(o *owner) { o.user.DoNotDisturb = true }, forever, []string{"fetched [1]"},
+			func(o *caller) { o.user.DoNotDisturb = true }, forever, []string{"fetched [1]"},
 		},
-		"is gone":     {func(o *owner) { o.user.IsConnected = false }, grace, nil},
-		"was gone":    {(*owner).EndFetch, grace, nil},
-		"new message": {func(o *owner) { o.message(2) }, grace, nil},
+		"is gone":     {func(o *caller) { o.user.IsConnected = false }, grace, nil},
+		"was gone":    {(*caller).EndFetch, grace, nil},
+		"new message": {func(o *caller) { o.message(2) }, grace, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newQuietOwner(t)
@@ -92,7 +92,7 @@ func TestFetch(t *testing.T) {
 
 // A call and its end leave the alerts behind, also if they are tried again.
 func TestCallSkipsQuietTime(t *testing.T) {
-	for _, add := range []func(*owner, int){(*owner).call, (*owner).hangUp} {
+	for _, add := range []func(*caller, int){(*caller).call, (*caller).hangUp} {
 		o := newQuietOwner(t)
 		start := o.now
 		add(o, 2)

@@ -19,32 +19,32 @@ func TestWhatEndsAWait(t *testing.T) {
 	type cells [len(columns)]time.Duration
 	rows := []struct {
 		name  string
-		event func(*owner)
+		event func(*caller)
 		want  cells
 	}{
-		{"more urgent stanzas", func(o *owner) { o.call(2) }, cells{0, 0, 0, 0, 0}},
-		{"a flush", func(o *owner) { o.Flush(o.now, FlushOptions{Refused: true}) },
+		{"more urgent stanzas", func(o *caller) { o.call(2) }, cells{0, 0, 0, 0, 0}},
+		{"a flush", func(o *caller) { o.Flush(o.now, FlushOptions{Refused: true}) },
 			cells{0, 0, 0, 0, 0}},
-		{"a flush without Refused", func(o *owner) { o.Flush(o.now, FlushOptions{}) },
+		{"a flush without Refused", func(o *caller) { o.Flush(o.now, FlushOptions{}) },
 			cells{0, same, same, 0, same}},
-		{"a restart", func(o *owner) { o.Restart(o.now, interval) },
+		{"a restart", func(o *caller) { o.Restart(o.now, interval) },
 			cells{pause, pause, pause, pause, pause}},
-		{"a recent alert", func(o *owner) { o.message(2) }, cells{pause, alert, alert, same, same}},
-		{"a recent alert that is read", func(o *owner) { o.message(2); o.Withdraw(is(2), read) },
+		{"a recent alert", func(o *caller) { o.message(2) }, cells{pause, alert, alert, same, same}},
+		{"a recent alert that is read", func(o *caller) { o.message(2); o.Withdraw(is(2), read) },
 			cells{pause, alert, alert, same, same}},
-		{"nothing is left", func(o *owner) { o.Withdraw(is(1), read) },
+		{"nothing is left", func(o *caller) { o.Withdraw(is(1), read) },
 			cells{pause, pause, same, same, same}},
-		{"a repeated enable", func(o *owner) { o.RecordEnable(Repeated) },
+		{"a repeated enable", func(o *caller) { o.RecordEnable(Repeated) },
 			cells{pause, same, 0, 0, same}},
-		{"a changed enable", func(o *owner) { o.RecordEnable(Changed) },
+		{"a changed enable", func(o *caller) { o.RecordEnable(Changed) },
 			cells{pause, same, 0, 0, same}},
-		{"a changed enable and an alert", func(o *owner) { o.RecordEnable(Changed); o.message(2) },
+		{"a changed enable and an alert", func(o *caller) { o.RecordEnable(Changed); o.message(2) },
 			cells{pause, alert, 0, 0, alert}},
-		{"a new token", func(o *owner) { o.RecordEnable(NewToken) }, cells{0, 0, 0, 0, 0}},
-		{"a shorter Interval", func(o *owner) { o.ChangeSettings(o.cfg, o.cfg, interval, short) },
+		{"a new token", func(o *caller) { o.RecordEnable(NewToken) }, cells{0, 0, 0, 0, 0}},
+		{"a shorter Interval", func(o *caller) { o.ChangeSettings(o.cfg, o.cfg, interval, short) },
 			cells{short, same, same, short, same}},
 	}
-	waitAfter := func(outcome Outcome, event func(*owner)) time.Duration {
+	waitAfter := func(outcome Outcome, event func(*caller)) time.Duration {
 		o := newOwner(t)
 		o.failFor(2 * time.Hour) // so that each wait after a failure is long
 		o.end(outcome)
@@ -53,7 +53,7 @@ func TestWhatEndsAWait(t *testing.T) {
 		return o.send()
 	}
 	for i, outcome := range columns {
-		usual := waitAfter(outcome, func(*owner) {})
+		usual := waitAfter(outcome, func(*caller) {})
 		expect(t, "the usual wait is long", usual > 10*time.Minute, outcome != Accepted)
 		for _, row := range rows {
 			want := row.want[i]

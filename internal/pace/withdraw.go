@@ -50,7 +50,7 @@ func (p *Pacer[S, C]) WithdrawSession(s S, reason Reason) Bundle[S, C] {
 // UndoWithdrawal takes back a WithdrawSession with the given reason for the
 // stanzas in flight, because s has not delivered the one with the given ID.
 //
-// Limit: If a new session has replaced s, the owner no longer reports what s
+// Limit: If a new session has replaced s, the caller no longer reports what s
 // has not delivered. The stanzas are then dropped if their publish fails.
 func (p *Pacer[S, C]) UndoWithdrawal(s S, id uint64, reason Reason) {
 	for i := range p.flight {
@@ -99,7 +99,7 @@ func (p *Pacer[S, C]) Clear() Bundle[S, C] {
 }
 
 // WithdrawExpiredCalls is like Withdraw, among the calls that are too old to
-// ring. It does nothing until a waiting stanza has expired. The owner calls it
+// ring. It does nothing until a waiting stanza has expired. The caller calls it
 // before Expire, for the calls that need no alert if they are missed.
 func (p *Pacer[S, C]) WithdrawExpiredCalls(
 	now time.Time, match func(id uint64) bool, reason Reason, cfg *Settings,

@@ -11,21 +11,21 @@ func TestWithdraw(t *testing.T) {
 	type bundle = Bundle[string, content]
 	all := func(Stanza) bool { return true }
 	for name, c := range map[string]struct {
-		withdraw      func(*owner) bundle
+		withdraw      func(*caller) bundle
 		removed, left string
 	}{
-		"one":    {func(o *owner) bundle { return o.Withdraw(is(2), read) }, "[2]", "[1 3]"},
-		"from":   {func(o *owner) bundle { return o.WithdrawFrom("a", all, read) }, "[1 2]", "[3]"},
-		"resume": {func(o *owner) bundle { return o.WithdrawSession("a", read) }, "[1 2]", "[3]"},
+		"one":    {func(o *caller) bundle { return o.Withdraw(is(2), read) }, "[2]", "[1 3]"},
+		"from":   {func(o *caller) bundle { return o.WithdrawFrom("a", all, read) }, "[1 2]", "[3]"},
+		"resume": {func(o *caller) bundle { return o.WithdrawSession("a", read) }, "[1 2]", "[3]"},
 		"replace alerts": {
-			func(o *owner) bundle { return o.ReplaceSession("a", read, o.cfg) }, "[]", "[1 2 3]",
+			func(o *caller) bundle { return o.ReplaceSession("a", read, o.cfg) }, "[]", "[1 2 3]",
 		},
 		"replace marker": {
-			func(o *owner) bundle { return o.ReplaceSession("b", read, o.cfg) }, "[3]", "[1 2]",
+			func(o *caller) bundle { return o.ReplaceSession("b", read, o.cfg) }, "[3]", "[1 2]",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fill := func() *owner {
+			fill := func() *caller {
 				o := newOwner(t)
 				o.session = "a"
 				o.message(1)

@@ -22,13 +22,13 @@ import (
 // vetoTaken is the reason for the veto.
 const vetoTaken = "the token no longer belongs to this account"
 
-// ownerReadTimeout ends the reads of a check. They outlast the wait for them,
+// takenReadTimeout ends the reads of a check. They outlast the wait for them,
 // because a canceled query can cost its connection. But reads that nobody waits
 // for must not keep the Engine from the database for long.
-const ownerReadTimeout = time.Second
+const takenReadTimeout = time.Second
 
-// An ownerCheck asks the Store which account has a token.
-type ownerCheck struct {
+// A takenCheck asks the Store which account has a token.
+type takenCheck struct {
 	store   push.Store                                        // nil in a cluster
 	holders func(context.Context, push.Key) ([]string, error) // nil with SharedTokens
 	own     *publisher
@@ -41,7 +41,7 @@ type ownerCheck struct {
 // the end of a stall, it can first wait as long for the stallGuard.
 //
 // A cluster needs no check, because one node decides all events of an account.
-func (c *ownerCheck) isTaken(ctx context.Context, account string, token push.Key) bool {
+func (c *takenCheck) isTaken(ctx context.Context, account string, token push.Key) bool {
 	if c.store == nil || c.holders == nil {
 		return false
 	}
@@ -62,12 +62,12 @@ func (c *ownerCheck) isTaken(ctx context.Context, account string, token push.Key
 
 // ask calls read. It returns false without a call while a read for the account
 // is overdue, while too many other reads are, and mostly during a stall.
-func (c *ownerCheck) ask(account string, token push.Key) bool {
+func (c *takenCheck) ask(account string, token push.Key) bool {
 	if !c.stall.admit() {
 		return false
 	}
 	read := func(context.Context) (bool, error) {
-		deadline := time.Now().Add(ownerReadTimeout)
+		deadline := time.Now().Add(takenReadTimeout)
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
 		taken, err := c.read(ctx, account, token)
@@ -80,7 +80,7 @@ func (c *ownerCheck) ask(account string, token push.Key) bool {
 }
 
 // read makes the reads for isTaken.
-func (c *ownerCheck) read(ctx context.Context, account string, token push.Key) (bool, error) {
+func (c *takenCheck) read(ctx context.Context, account string, token push.Key) (bool, error) {
 	// Holders alone proves nothing, because it may return too many accounts.
 	all, err := c.store.List(hostcall.Uncached(ctx), account)
 	if err != nil {

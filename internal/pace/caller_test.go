@@ -11,9 +11,9 @@ import (
 	"github.com/xmpp-push/push/internal/waitfor"
 )
 
-// An owner drives a Pacer through its exported methods, as the package's
+// A caller drives a Pacer through its exported methods, as the package's
 // comment describes. The tests number their stanzas from 1.
-type owner struct {
+type caller struct {
 	testPacer
 	t      *testing.T
 	now    time.Time
@@ -36,8 +36,8 @@ const (
 	forever  = time.Duration(-1)
 )
 
-func newOwner(t *testing.T) *owner {
-	return &owner{
+func newOwner(t *testing.T) *caller {
+	return &caller{
 		t: t, now: time.Unix(1e9, 0), turn: AnySlot,
 		device: Device{Account: "juliet@example.com", Interval: interval},
 		user:   User{MaxGrace: time.Hour},
@@ -64,22 +64,22 @@ func numbers(b Bundle[string, content]) string {
 }
 
 // holds checks the stanzas that wait and are in flight.
-func (o *owner) holds(waiting, flight string) {
+func (o *caller) holds(waiting, flight string) {
 	o.t.Helper()
 	expect(o.t, "waiting", numbers(o.Waiting()), waiting)
 	expect(o.t, "in flight", numbers(o.Flight()), flight)
 }
 
-func (o *owner) sleep(d time.Duration) { o.now = o.now.Add(d) }
+func (o *caller) sleep(d time.Duration) { o.now = o.now.Add(d) }
 
-func (o *owner) note(what string, b Bundle[string, content]) {
+func (o *caller) note(what string, b Bundle[string, content]) {
 	if !b.IsEmpty() {
 		o.log = append(o.log, what+" "+numbers(b))
 	}
 }
 
 // add completes a as stanza n, and returns the result of Schedule.
-func (o *owner) add(n int, a Arrival) waitfor.Cause {
+func (o *caller) add(n int, a Arrival) waitfor.Cause {
 	a.ID = idOf(n)
 	a.Event = uint64(n)
 	a.At = toInstant(o.now)
@@ -93,15 +93,15 @@ func (o *owner) add(n int, a Arrival) waitfor.Cause {
 	}, o.user, o.describe, o.cfg)
 }
 
-func (o *owner) describe() Device { return o.device }
+func (o *caller) describe() Device { return o.device }
 
-func (o *owner) marker(n int)  { o.add(n, Arrival{Class: Plain}) }
-func (o *owner) message(n int) { o.add(n, Arrival{Class: Important}) }
-func (o *owner) call(n int)    { o.add(n, Arrival{Class: Urgent}) }
-func (o *owner) hangUp(n int)  { o.add(n, Arrival{EndsCall: true}) }
+func (o *caller) marker(n int)  { o.add(n, Arrival{Class: Plain}) }
+func (o *caller) message(n int) { o.add(n, Arrival{Class: Important}) }
+func (o *caller) call(n int)    { o.add(n, Arrival{Class: Urgent}) }
+func (o *caller) hangUp(n int)  { o.add(n, Arrival{EndsCall: true}) }
 
 // await sleeps until Poll returns a step. It returns Wait if none will come.
-func (o *owner) await() Step {
+func (o *caller) await() Step {
 	for range 100 {
 		next := o.Next(o.user, o.turn, o.cfg)
 		if next.IsZero() {
@@ -121,7 +121,7 @@ func (o *owner) await() Step {
 }
 
 // send begins the next publish, and returns how long it has waited for that.
-func (o *owner) send() time.Duration {
+func (o *caller) send() time.Duration {
 	o.t.Helper()
 	start := o.now
 	if o.await() != Queue {
@@ -135,13 +135,13 @@ func (o *owner) send() time.Duration {
 }
 
 // sendsAfter checks the result of send.
-func (o *owner) sendsAfter(want time.Duration) {
+func (o *caller) sendsAfter(want time.Duration) {
 	o.t.Helper()
 	expect(o.t, "the wait for the next publish", o.send().String(), want.String())
 }
 
 // sendsWithin checks that the result of send is a jitter of limit.
-func (o *owner) sendsWithin(limit time.Duration) {
+func (o *caller) sendsWithin(limit time.Duration) {
 	o.t.Helper()
 	if wait := o.send(); wait < limit/2 || wait > limit {
 		o.t.Errorf("the next publish has waited for %v, want %v to %v", wait, limit/2, limit)
@@ -149,17 +149,17 @@ func (o *owner) sendsWithin(limit time.Duration) {
 }
 
 // end ends the publish in flight with a reply of the push service.
-func (o *owner) end(outcome Outcome) time.Time {
+func (o *caller) end(outcome Outcome) time.Time {
 	return o.reply(Reply{Outcome: outcome, IsAnswered: true})
 }
 
-func (o *owner) reply(r Reply) time.Time {
+func (o *caller) reply(r Reply) time.Time {
 	drop := func(b Bundle[string, content], why Reason) { o.note(reasonNames[why], b) }
 	return o.End(o.now, r, o.user, o.describe, o.cfg, drop)
 }
 
 // failFor lets message 1 fail for at least d. Its last try is then in flight.
-func (o *owner) failFor(d time.Duration) {
+func (o *caller) failFor(d time.Duration) {
 	o.message(1)
 	o.sendsAfter(0)
 	for end := o.now.Add(d); o.now.Before(end); {
