@@ -29,8 +29,8 @@ func TestStreamTimes(t *testing.T) {
 	crowds.MeasureStreams(t, viaLink, crowds.Enable)
 }
 
-// TestCosts is like the test of the same name in package crowd.
-func TestCosts(t *testing.T) { crowds.MeasureCosts(t, viaLink, crowds.Enable) }
+// TestFeatureCosts is like the test of the same name in package crowd.
+func TestFeatureCosts(t *testing.T) { crowds.MeasureCosts(t, viaLink, crowds.Enable) }
 
 // viaLink is a crowd.Setup.
 func viaLink(t *testing.T, p *crowds.Phones, trip time.Duration) *pushhost.Host {

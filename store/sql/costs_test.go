@@ -7,8 +7,8 @@ import (
 	crowds "github.com/xmpp-push/push/internal/test/crowd"
 )
 
-// TestCosts is like the test of the same name in package crowd.
-func TestCosts(t *testing.T) {
+// TestFeatureCosts is like the test of the same name in package crowd.
+func TestFeatureCosts(t *testing.T) {
 	crowds.MeasureConfig(t, func(t *testing.T, cfg *push.Config) {
 		cfg.Store = newSQLite(t).fast().open(t, nil)
 	})

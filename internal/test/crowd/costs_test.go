@@ -11,9 +11,9 @@ import (
 	"github.com/xmpp-push/push/pushhttp"
 )
 
-// TestCosts measures each interface but pushlink and store/sql, which have
-// tests of the same name. A cluster has benchmarks.
-func TestCosts(t *testing.T) {
+// TestFeatureCosts measures each interface but pushlink and store/sql, which
+// have tests of the same name. A cluster has benchmarks.
+func TestFeatureCosts(t *testing.T) {
 	t.Run("hand", func(t *testing.T) { forCostSizes(t, measureEvents) })
 	t.Run("pushhost", func(t *testing.T) { MeasureConfig(t, func(*testing.T, *push.Config) {}) })
 	t.Run("inspector", func(t *testing.T) {
