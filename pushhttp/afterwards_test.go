@@ -16,6 +16,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
 	"github.com/xmpp-push/push/internal/incident"
+	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -97,6 +98,23 @@ func TestLostPhonesDisplaceNoIncident(t *testing.T) {
 			kept := all.incidents.Select(func(string) bool { return true })
 			assert.Len(s.t, kept, incident.MaxIncidents)
 		})
+	})
+}
+
+// An incident can outlast the counts of its service.
+func TestIncidentOfForgottenServiceEnds(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.enable(juliet, phone)
+		s.replies.set(phone.Node, errLost)
+		s.storeOffline("m", juliet, time.Minute)
+		for i := range maxServices {
+			account := fmt.Sprint(i, "@example.com")
+			s.enable(account, push.Key{Service: fmt.Sprint("push", i, ".example"), Node: "works"})
+			s.storeOffline("m", account, time.Minute)
+		}
+		s.enable(juliet, push.Key{Service: appServer, Node: "works"})
+		s.storeOffline("n", juliet, time.Minute)
+		assert.NotZero(s.t, s.incidents()[0].Ended)
 	})
 }
 
@@ -301,6 +319,21 @@ func TestLinkToUnusedServiceWorks(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {
 		s.login("phone", "token").Close()
 		s.lacks(servicesPage, "Not found")
+	})
+}
+
+func TestLookUpGoesByTimeOfArrival(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		time.Sleep(time.Hour)
+		d := push.Decision{Account: juliet, Reason: push.ReasonNoRegistration}
+		inside.Push.SetEventWaited(&d, 30*time.Minute)
+		ev := push.Offline{Account: juliet, Stanza: chat("m", juliet)}
+		s.History.Observer().Decided(1, time.Now(), ev, &d, 0)
+		for _, q := range []string{"00:30", "romeo@example.net 00:30", "juliet 00:30"} {
+			_, text := s.lookUp(q)
+			assert.Contains(s.t, text, juliet, q)
+		}
+		s.shows(userPage, "00:30:00")
 	})
 }
 

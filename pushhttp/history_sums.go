@@ -54,7 +54,7 @@ type service struct {
 
 	streak streak
 
-	mended  int64  // when the service accepted a notification after the last streak
+	mended  int64  // when the present series of accepted notifications began
 	revived bool   // an operator has enabled devices since the latest reply
 	back    int64  // when the service accepted a notification again after trouble
 	trouble string // the trouble in the latest change of the service
@@ -165,7 +165,7 @@ func (s *sums) replied(
 		return
 	case push.OutcomeAccepted:
 		one.accepted = 1
-		if v.streak.fails > 0 {
+		if v.streak.fails > 0 || v.mended == 0 { // v can be newer than an incident
 			v.mended = at.UnixNano()
 			s.incidents.End(n.Service, at)
 		}

@@ -127,6 +127,31 @@ func TestListsAreSearchedByToken(t *testing.T) {
 	})
 }
 
+// A name can look like a token, and is then shortened in the address.
+func TestListsAreSearchedByLongName(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		const name = "0b9f6c1e-52d7-4a83-9e10-6fd2c47a85b3"
+		s.enable(name+"@example.com", phone)
+		s.enable(juliet, phone)
+		for _, q := range []string{name, name[:23]} {
+			_, text := s.search("accounts", url.Values{"q": {q}})
+			assert.Contains(s.t, text, name+"@", q)
+			assert.NotContains(s.t, text, "juliet", q)
+		}
+	})
+}
+
+func TestTokenInFilterReachesNoLink(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", appleToken).Close()
+		s.write()
+		address := pageURL("account", "jid", juliet, "device", appServer+" "+appleToken)
+		page := s.get(address).Body.String()
+		assert.Contains(s.t, page, "stanza=m1")
+		assert.NotRegexp(s.t, `href="[^"]*`+appleToken, page)
+	})
+}
+
 // A host can allow some operators only GET, and a proxy can make each form seem
 // to come from another site.
 func TestSearchIsNoAction(t *testing.T) {

@@ -2,6 +2,7 @@ package jetstream
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -84,14 +85,19 @@ func (n inspected) write(t *testing.T, account, id string) {
 	handle(t, n.Node, push.Offline{Account: account, Stanza: st})
 }
 
+// read returns the JSON of a page.
+func (n inspected) read(address string) []byte {
+	r := httptest.NewRequest(http.MethodGet, address, nil)
+	r.Header.Set("Accept", "application/json")
+	w := httptest.NewRecorder()
+	n.pages.ServeHTTP(w, r)
+	return w.Body.Bytes()
+}
+
 // awaitPage waits until the JSON of an account's page matches a pattern.
 func (n inspected) awaitPage(t *testing.T, account, pattern string) {
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
-		r := httptest.NewRequest(http.MethodGet, "/account?jid="+account, nil)
-		r.Header.Set("Accept", "application/json")
-		w := httptest.NewRecorder()
-		n.pages.ServeHTTP(w, r)
-		assert.Regexp(c, pattern, w.Body.String())
+		assert.Regexp(c, pattern, string(n.read("/account?jid="+account)))
 	}, time.Minute, 100*time.Millisecond)
 }
 
@@ -151,4 +157,39 @@ func TestWhyLateAfterTakeover(t *testing.T) {
 	defer cancel()
 	_ = a.Close(ctx) // the error says that a notification is pending
 	b.awaitPage(t, account, `"why_late": ?"The history does not show [^."]*\."`)
+}
+
+// A phone is connected to the node that owns its account, and that node is lost.
+func TestInspectorAfterLossOfNode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a takeover")
+	}
+	t.Parallel()
+	s := restrictedNATS(t, nil)
+	connOfA := dial(t, s, nats.InProcessServer(s))
+	a := joinInspected(t, connOfA, "a", new(double.Publisher))
+	b := joinInspected(t, dial(t, s, nats.InProcessServer(s)), "b", new(double.Publisher))
+	require.Eventually(t, func() bool {
+		return len(a.Status().Nodes) == 2 && a.Owner(juliet) == b.Owner(juliet)
+	}, time.Minute, 50*time.Millisecond)
+	account := juliet
+	for a.Owner(account) != "a" {
+		account = "x" + account
+		require.Less(t, len(account), 200, "a owns no account")
+	}
+	phone := push.SessionID{Account: account, ID: "s1"}
+	handle(t, a.Node, push.SessionOpen{Session: phone, JID: account + "/phone"})
+	handle(t, a.Node, push.PushEnable{Session: phone, Key: enable(account).Key})
+	st := push.Stanza{ID: "m", To: account, Class: push.ClassImportant}
+	handle(t, a.Node, push.ArchiveAdded{Account: account, Stanza: st})
+	a.awaitPage(t, account, "stanza=m")
+	lost := time.Now()
+	connOfA.Close()
+
+	b.awaitPage(t, account, "alert accepted")
+	var page struct{ Messages []struct{ At time.Time } }
+	require.NoError(t, json.Unmarshal(b.read("/account?jid="+account), &page))
+	require.Len(t, page.Messages, 1)
+	assert.WithinRange(t, page.Messages[0].At, lost.Add(-time.Minute), lost.Add(time.Second))
+	assert.Contains(t, string(b.read("/")), "lost contact with the node a")
 }
