@@ -36,6 +36,7 @@ const (
 	inMetrics   = "metrics"
 	inRecording = "recording"
 	inDownload  = "download"
+	inAddresses = "the inspector's addresses"
 	inKeeper    = "Keeper"
 	inState     = "Session.State"
 	inNATS      = "NATS"
@@ -53,6 +54,7 @@ func (a *app) wanted() map[string]string {
 		inMetrics:   "",
 		inRecording: "sender",
 		inDownload:  "sender",
+		inAddresses: "sender",
 		inKeeper:    "token",
 		inState:     "",
 	}
@@ -87,7 +89,7 @@ func TestDefaultsLeakNothing(t *testing.T) {
 
 			for _, twin := range twins {
 				traces, _ := play(t, a, twin, earlier)
-				for place := range got {
+				for place := range traces {
 					assert.Equal(t, got.readable(a, place), traces.readable(a, place), place)
 				}
 			}

@@ -3,10 +3,13 @@ package leaks
 import (
 	"context"
 	"fmt"
+	"html"
 	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
+	"strings"
 	"testing"
 	"testing/cryptotest"
 	"testing/synctest"
@@ -94,7 +97,7 @@ func get(t *testing.T, h http.Handler, path string) []byte {
 // server stops. play returns what has left the process, and the Store.
 //
 // Time is virtual and randomness is fixed, so two runs differ only by the code.
-func play(t *testing.T, a *app, code string, earlier *push.MemoryStore) (
+func play(t *testing.T, a *app, digits string, earlier *push.MemoryStore) (
 	got places, store *push.MemoryStore) {
 	cryptotest.SetGlobalRandom(t, 1)
 	synctest.Test(t, func(t *testing.T) {
@@ -122,14 +125,18 @@ func play(t *testing.T, a *app, code string, earlier *push.MemoryStore) (
 		send(host, phone, "chat", sender+"@example.net/a", call,
 			`<propose xmlns="urn:xmpp:jingle-message:0" id="`+call+`"/>`)
 		time.Sleep(2 * time.Minute)
-		sendCode(host, phone, "1", code, synctest.Wait)
+		sendCode(host, phone, "1", digits, synctest.Wait)
 		time.Sleep(time.Minute)
 		vendors.fail.Store(true)
-		sendCode(host, phone, "2", code, synctest.Wait)
+		sendCode(host, phone, "2", digits, synctest.Wait)
 		time.Sleep(time.Second / 4) // ownapp chooses the time of a retry at random
 
 		got = places{inState: phone.State()}
-		got[inDownload] = download(t, engine, history)
+		pages := inspector(t, engine, history)
+		got[inDownload] = get(t, pages, "/trace?jid="+juliet)
+		if digits == code { // once is enough, and it takes long
+			got[inAddresses] = crawl(t, pages)
+		}
 		got[inMetrics] = scrape(t, engine, metrics)
 		got[inErrors] = errorsOf(t, engine)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second/4)
@@ -150,13 +157,49 @@ func play(t *testing.T, a *app, code string, earlier *push.MemoryStore) (
 	return got, store
 }
 
-func download(t *testing.T, engine *push.Engine, history *pushhttp.History) []byte {
+func inspector(t *testing.T, engine *push.Engine, history *pushhttp.History) http.Handler {
 	pages, err := pushhttp.New(pushhttp.Config{
 		Engine: engine, History: history,
 		Authorize: func(*http.Request) (string, bool) { return "operator", true },
 	})
 	require.NoError(t, err)
-	return get(t, pages, "/trace?jid="+juliet)
+	return pages
+}
+
+// addressIn matches the links and the form fields that end up in an address.
+var addressIn = regexp.MustCompile(`(?:href|action|<option value)="([^"]+)`)
+
+// crawl searches the token in the inspector, follows all links, and returns each
+// address that it has met.
+func crawl(t *testing.T, pages http.Handler) (met []byte) {
+	todo := []string{"./"}
+	visit := func(r *http.Request) {
+		w := httptest.NewRecorder()
+		pages.ServeHTTP(w, r)
+		todo = append(todo, w.Header().Values("Location")...)
+		for _, m := range addressIn.FindAllStringSubmatch(w.Body.String(), -1) {
+			todo = append(todo, html.UnescapeString(m[1]))
+		}
+	}
+	for _, form := range []string{"/find", "/waiting", "/devices", "/accounts", "/services"} {
+		r := httptest.NewRequest(http.MethodPost, form, strings.NewReader("q="+deviceToken))
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		visit(r)
+	}
+	seen := make(map[string]bool)
+	for i := 0; i < len(todo); i++ {
+		address := todo[i]
+		if seen[address] {
+			continue
+		}
+		seen[address] = true
+		met = fmt.Appendln(met, address)
+		if page, _, _ := strings.Cut(address, "#"); !strings.Contains(page, " ") {
+			visit(httptest.NewRequest(http.MethodGet, "/"+page, nil))
+		}
+	}
+	require.Contains(t, string(met), "story?")
+	return met
 }
 
 func scrape(t *testing.T, engine *push.Engine, metrics *pushprometheus.Metrics) []byte {
