@@ -286,16 +286,23 @@ func TestDownloadReplaysEachChangeOfHealth(t *testing.T) {
 		}
 		write(2)
 		s.stop()
-		s = startOn(t, store, failWith(errBroken))
+		// A replay cannot compare an account with a notification from a Keeper.
+		s = startOn(t, struct{ push.Store }{store}, failWith(errBroken))
 		defer s.stop()
 		write(20)
 		require.Contains(t, s.says(userPage), "disabled since")
-		_, err := store.Revive(t.Context(), push.Revival{Service: appServer})
-		require.NoError(t, err)
-		write(2)
-		u := push.Update{Disabled: time.Now(), Cause: "gone"}
-		require.NoError(t, store.Update(t.Context(), juliet, phone, u))
-		write(1)
+		for range 2 {
+			_, err := store.Revive(t.Context(), push.Revival{Service: appServer})
+			require.NoError(t, err)
+			require.NoError(t, s.Refresh(t.Context(), juliet))
+			write(2)
+			require.NotContains(t, s.says(userPage), "disabled since")
+			u := push.Update{Disabled: time.Now(), Cause: "gone"}
+			require.NoError(t, store.Update(t.Context(), juliet, phone, u))
+			require.NoError(t, s.Refresh(t.Context(), juliet))
+			write(1)
+			require.Contains(t, s.says(userPage), "disabled since")
+		}
 	})
 }
 

@@ -328,6 +328,7 @@ func assertReplays(t *testing.T, file string) {
 		assert.NotEqual(t, "difference", l.Kind, l.Text)
 	})
 	require.ErrorIs(t, r.Run(trace.NewReader(strings.NewReader(file))), io.EOF)
+	assert.Zero(t, r.Incomparable(), "such an account would show no difference")
 }
 
 func TestDownloadControlsNoTerminal(t *testing.T) {

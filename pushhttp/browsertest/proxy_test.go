@@ -52,5 +52,5 @@ func TestProxyWithoutHost(t *testing.T) {
 	}
 	assert.Contains(t, wake(), "Refused: the request seems to come from another website.")
 	s.serve(pushhttp.Config{Origin: origin})
-	assert.Contains(t, wake(), "This server is waking")
+	assert.Contains(t, wake(), "You have asked for a silent wake-up")
 }

@@ -83,7 +83,7 @@ func TestUpdateKeepsChoices(t *testing.T) {
 func TestUpdateKeepsFilter(t *testing.T) {
 	s := watchNight(t, "account?jid="+juliet)
 	s.do(click("#filters summary"), choose("[name=device]", "push.example.org tablet"),
-		withElement("[name=from]", `e.value = "2020-02-02T02:02"`))
+		withElement("#filter [name=from]", `e.value = "2020-02-02T02:02"`))
 	s.bringNews()
 	assert.Equal(t, []string{"push.example.org tablet", "2020-02-02T02:02"}, eval[[]string](s,
 		`["device", "from"].map((name) => document.forms.filter[name].value)`))
