@@ -183,6 +183,7 @@ func TestInspectorAfterLossOfNode(t *testing.T) {
 	st := push.Stanza{ID: "m", To: account, Class: push.ClassImportant}
 	handle(t, a.Node, push.ArchiveAdded{Account: account, Stanza: st})
 	a.awaitPage(t, account, "stanza=m")
+	time.Sleep(time.Second) // without a later heartbeat, b would replay the message
 	lost := time.Now()
 	connOfA.Close()
 
