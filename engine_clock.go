@@ -75,14 +75,8 @@ func withCallSent(st Stanza, sent time.Time) Stanza {
 	return st
 }
 
-// accountSkew returns how far the system clock is ahead of the times in a
-// Notification. The accounts of a cluster use a system clock themselves.
-func (d *dispatcher) accountSkew() time.Duration {
-	if d.engine == nil {
-		return 0
-	}
-	return d.skew()
-}
+// accountSkew implements accountOwner.
+func (e *Engine) accountSkew() time.Duration { return e.skew() }
 
 // shiftTimes adds d to the times that the Engine has set in n.
 func shiftTimes(n *Notification, d time.Duration) {

@@ -88,7 +88,7 @@ func TestNotBeforeWithSkew(t *testing.T) {
 func TestNotBeforeWithSkewInCluster(t *testing.T) {
 	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
 		want := time.Now().Add(30 * time.Minute)
-		d, err := newClusterDispatcher(Config{
+		d, err := newNodeDispatcher(Config{
 			Host:      "example.com",
 			Publisher: PublisherFunc(func(context.Context, *Notification) error { return nil }),
 			Veto:      delayingVeto(func(*Notification) time.Time { return want }),

@@ -8,7 +8,6 @@ import (
 
 	"github.com/xmpp-push/push/internal/dispatch"
 	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
-	"github.com/xmpp-push/push/internal/inside/door"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -46,11 +45,7 @@ func (j *publishJob) Run(ctx context.Context, service string, device sendqueue.D
 	reply := Reply{Missing: true}
 	defer func() { j.finish(reply) }() // also if the Publisher ends the goroutine
 
-	if j.d.engine != nil {
-		j.d.engine.begin(j.account, j.key, j.begin)
-	} else {
-		j.d.accounts.Begin(ctx, j.account, j.key, j.begin)
-	}
+	j.d.owner.beginJob(ctx, j)
 	if j.began.IsZero() {
 		return
 	}
@@ -62,7 +57,7 @@ func (j *publishJob) Run(ctx context.Context, service string, device sendqueue.D
 	reply = j.send()
 }
 
-// begin is the function for clusterAccounts.Begin.
+// begin takes the notification n while its account is locked.
 func (j *publishJob) begin(n Notification, now time.Time) {
 	n.waited |= j.Take(n.Try, n.Due, now)
 	j.began = now
@@ -107,13 +102,7 @@ func (j *publishJob) prepare(ctx context.Context) (_ Reply, ready bool) {
 // notification, renewIfWanted also renews j.n.
 func (j *publishJob) renewIfWanted() bool {
 	j.until = time.Time{}
-	if j.d.engine != nil {
-		j.d.engine.view(j.account, j.renew)
-	} else {
-		j.d.accounts.View(j.account, func(a door.Account, now time.Time) {
-			j.renew(a.(*accountState), now)
-		})
-	}
+	j.d.owner.renewJob(j)
 	return !j.until.IsZero()
 }
 
@@ -136,7 +125,7 @@ func (j *publishJob) send() (reply Reply) {
 	d := j.d
 	publish := func(ctx context.Context) error {
 		j.sent = j.n.copyForHost()
-		shiftTimes(&j.sent, d.accountSkew())
+		shiftTimes(&j.sent, d.owner.accountSkew())
 		reply = j.n.ReplyOf(d.cfg.Publisher.Publish(ctx, &j.sent))
 		if reply.Missing && ctx.Err() == nil {
 			d.sendFailed.Store(true)
@@ -186,15 +175,7 @@ func (j *publishJob) record(reply Reply, report dispatch.Report) {
 	if d.strict != nil {
 		d.strict.recordReply(reply)
 	}
-	result := jobResult{j, reply, report.Accepted}
-	if d.engine != nil {
-		d.engine.end(j.account, j.key, reply, result.report)
-	} else {
-		d.accounts.End(j.account, j.key, reply, func(of door.Account, res Result, now time.Time) {
-			a, _ := of.(*accountState) // nil if the node has lost it
-			result.report(a, res, now)
-		})
-	}
+	d.owner.endJob(jobResult{j, reply, report.Accepted})
 }
 
 // A jobResult is a publishJob with its result.
@@ -204,7 +185,8 @@ type jobResult struct {
 	accepted instant // dispatch.Report.Accepted
 }
 
-// report is the function for clusterAccounts.End.
+// report reports the result while the account is locked. a is nil if a
+// cluster's node has lost the account.
 func (r jobResult) report(a *accountState, res Result, now time.Time) {
 	if a != nil {
 		res.DeviceProblem = a.find(r.key).noteFailure(r.reply, r.accepted, now)
@@ -242,7 +224,7 @@ func (d *dispatcher) callPublishHooks(ctx context.Context, n *Notification) Repl
 // vetoPublish implements callPublishHooks for Vetoer.VetoPublish.
 func (d *dispatcher) vetoPublish(ctx context.Context, n *Notification) Reply {
 	changed := n.copyForHost() // a hanging call may modify it later
-	skew := d.accountSkew()
+	skew := d.owner.accountSkew()
 	shiftTimes(&changed, skew)
 	ask := func(ctx context.Context) (string, error) {
 		return d.cfg.Veto.VetoPublish(ctx, &changed), nil

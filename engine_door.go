@@ -12,15 +12,23 @@ import (
 )
 
 // This file is the door through which the other packages of this repository
-// reach unexported parts of this one. They use it through internal/inside.
+// reach unexported parts of this one. They use it through internal/inside. Each
+// user has a type of its own. The types are not exported, so that the reference
+// does not show their methods.
 
 // Internal is only for the other packages of this repository, which alone can
-// name its argument. The methods of its result can change at any time.
+// name its argument. Its result can change at any time.
 func Internal(door.Key) internals { return internals{} }
 
-// internals is not exported, so that the reference does not show its methods.
-// The same holds for accountState and dispatcher, which it hands out.
-type internals struct{}
+// internals creates the parts of an Engine for those who run the rules without
+// one. Its fields serve one user each.
+type internals struct {
+	Cluster   clusterDoor
+	Host      hostDoor
+	Inspector inspectorDoor
+	Replay    replayDoor
+	Tests     testDoor
+}
 
 // NewAccount calls newAccount.
 func (internals) NewAccount(name string, p *Policy, rs []Registration) *accountState {
@@ -35,14 +43,71 @@ func (internals) RestoreAccount(name string, p *Policy, data []byte) (*accountSt
 	return restoreAccount(name, p, data)
 }
 
-// NewDispatcher calls newClusterDispatcher.
-func (internals) NewDispatcher(cfg Config, accounts clusterAccounts) (*dispatcher, error) {
-	return newClusterDispatcher(cfg, accounts)
+// NewDispatcher calls newNodeDispatcher.
+func (internals) NewDispatcher(cfg Config, accounts clusterAccounts) (*nodeDispatcher, error) {
+	return newNodeDispatcher(cfg, accounts)
 }
+
+// stateOf returns the account that has left this package as a, or nil if a is
+// nil. Other packages cannot name *accountState, so an account comes back in an
+// interface.
+func stateOf(a door.Account) *accountState {
+	if a == nil {
+		return nil
+	}
+	return a.(*accountState)
+}
+
+// clusterDoor lets package cluster/jetstream complete a Decision as an Engine
+// does.
+type clusterDoor struct{}
+
+// SetEventWaited sets the result of d.Waited.
+func (clusterDoor) SetEventWaited(d *Decision, waited time.Duration) { d.waited = waited }
+
+// SetSessionsBefore adds to d the sessions that a node has taken over with the
+// account.
+func (clusterDoor) SetSessionsBefore(d *Decision, sessions []SessionStatus) {
+	d.sessionsBefore = &sessions
+}
+
+// Slip returns the Decision.Detail for an event whose account has no
+// registration. It names a likely mistake of the host, or is empty.
+func (clusterDoor) Slip(ev Event, account string) string {
+	return slipOf(ev, &Decision{Account: account, Reason: ReasonNoRegistration})
+}
+
+// hostDoor serves package pushhost.
+type hostDoor struct{}
+
+// OvertakesReads reports whether many events of e wait for the Store, while
+// those of the given account need not.
+func (hostDoor) OvertakesReads(e *Engine, account string) (isLoaded bool) {
+	if e.deferredCount.Load() > storeSlots {
+		e.with(account, func(en *entry) { isLoaded = en.Loaded() })
+	}
+	return isLoaded
+}
+
+// WithBothSpellings returns the context of a removal that package pushhost
+// makes for both the given and the prepared spelling of its account. The Engine
+// then finds no fault with either spelling. Only a context passes through a
+// host's wrapper around Engine.Handle.
+func (hostDoor) WithBothSpellings(ctx context.Context) context.Context {
+	return context.WithValue(ctx, bothSpellingsKey{}, true)
+}
+
+type bothSpellingsKey struct{}
+
+// hasBothSpellings reports whether ctx comes from WithBothSpellings.
+func hasBothSpellings(ctx context.Context) bool { return ctx.Value(bothSpellingsKey{}) != nil }
+
+// inspectorDoor serves package pushhttp.
+type inspectorDoor struct{}
 
 // EngineOf returns the Engine that v is or embeds. It returns nil for anything
 // else, such as the node of a cluster.
-func (internals) EngineOf(v any) *Engine {
+func (inspectorDoor) EngineOf(v any) *Engine {
 	if e, ok := v.(interface{ self() *Engine }); ok {
 		return e.self()
 	}
@@ -54,87 +119,52 @@ func (e *Engine) self() *Engine { return e }
 
 // HasOtherEngine reports whether e shares its Store with another Engine for an
 // account's domain.
-func (internals) HasOtherEngine(e *Engine, account string) bool {
+func (inspectorDoor) HasOtherEngine(e *Engine, account string) bool {
 	hasDomain := func(other *Engine) bool { return other.cfg.Host == addr.Domain(account) }
 	return slices.ContainsFunc(e.otherEngines(), hasDomain)
 }
 
 // LastUnreadable returns the latest account whose stored devices e could not
 // read, or "".
-func (internals) LastUnreadable(e *Engine) string { return e.storeHealth.LastUnreadable() }
-
-// OvertakesReads reports whether many events of e wait for the Store, while
-// those of the given account need not.
-func (internals) OvertakesReads(e *Engine, account string) (isLoaded bool) {
-	if e.deferredCount.Load() > storeSlots {
-		e.with(account, func(en *entry) { isLoaded = en.Loaded() })
-	}
-	return isLoaded
-}
-
-// Sizes returns the number of elements in each data structure of e, by name. It
-// omits empty data structures. Tests use it to find leaks.
-func (internals) Sizes(e *Engine) map[string]int { return e.sizes() }
-
-// WithBothSpellings returns the context of a removal that package pushhost
-// makes for both the given and the prepared spelling of its account. The Engine
-// then finds no fault with either spelling. Only a context passes through a
-// host's wrapper around Engine.Handle.
-func (internals) WithBothSpellings(ctx context.Context) context.Context {
-	return context.WithValue(ctx, bothSpellingsKey{}, true)
-}
-
-type bothSpellingsKey struct{}
-
-// hasBothSpellings reports whether ctx comes from WithBothSpellings.
-func hasBothSpellings(ctx context.Context) bool { return ctx.Value(bothSpellingsKey{}) != nil }
-
-// QueueLimits returns the limits of a push service's queue under a policy.
-func (internals) QueueLimits(p *Policy) sendqueue.Limits { return p.resolve().queueLimits() }
-
-// QueueResult returns what a reply shows about its push service.
-func (internals) QueueResult(r Reply) sendqueue.Result { return r.queueResult() }
+func (inspectorDoor) LastUnreadable(e *Engine) string { return e.storeHealth.LastUnreadable() }
 
 // Waited returns what n has waited for.
-func (internals) Waited(n *Notification) waitfor.Cause { return n.waited }
+func (inspectorDoor) Waited(n *Notification) waitfor.Cause { return n.waited }
 
-// SetWaited replaces what n has waited for. A replay needs it, because only a
-// dispatcher knows of an outage.
-func (internals) SetWaited(n *Notification, cause waitfor.Cause) { n.waited = cause }
+// replayDoor lets package trace, and the simulation of the rules, stand in for
+// a dispatcher.
+type replayDoor struct{}
 
-// SetEventWaited sets the result of d.Waited.
-func (internals) SetEventWaited(d *Decision, waited time.Duration) { d.waited = waited }
+// QueueLimits returns the limits of a push service's queue under a policy.
+func (replayDoor) QueueLimits(p *Policy) sendqueue.Limits { return p.resolve().queueLimits() }
 
-// SetSessionsBefore adds to d the sessions that a cluster's node has taken over
-// with the account.
-func (internals) SetSessionsBefore(d *Decision, sessions []SessionStatus) {
-	d.sessionsBefore = &sessions
-}
+// QueueResult returns what a reply shows about its push service.
+func (replayDoor) QueueResult(r Reply) sendqueue.Result { return r.queueResult() }
 
-// SessionsBefore returns the argument of SetSessionsBefore, and reports whether
-// that was called.
-func (internals) SessionsBefore(d *Decision) (sessions []SessionStatus, ok bool) {
+// NoteOutage records that n has waited for an outage, of which only a
+// dispatcher knows.
+func (replayDoor) NoteOutage(n *Notification) { n.waited |= waitfor.Outage }
+
+// SessionsBefore returns the argument of clusterDoor.SetSessionsBefore, and
+// reports whether that was called.
+func (replayDoor) SessionsBefore(d *Decision) (sessions []SessionStatus, ok bool) {
 	if d.sessionsBefore == nil {
 		return nil, false
 	}
 	return *d.sessionsBefore, true
 }
 
-// Slip returns the Decision.Detail for an event whose account has no
-// registration. It names a likely mistake of the host, or is empty.
-func (internals) Slip(ev Event, account string) string {
-	return slipOf(ev, &Decision{Account: account, Reason: ReasonNoRegistration})
-}
+// testDoor serves only tests.
+type testDoor struct{}
 
-// The following methods serve only other packages.
+// Sizes returns the number of elements in each data structure of e, by name. It
+// omits empty data structures. Tests use it to find leaks.
+func (testDoor) Sizes(e *Engine) map[string]int { return e.sizes() }
 
-// NoteSlip is like internals.Slip, but also logs each kind of mistake once.
-func (d *dispatcher) NoteSlip(ev Event, account string) string {
-	decision := Decision{Account: account, Reason: ReasonNoRegistration}
-	decision.Detail = slipOf(ev, &decision)
-	d.logSlip(&decision)
-	return decision.Detail
-}
+// SetWaited replaces what n has waited for.
+func (testDoor) SetWaited(n *Notification, cause waitfor.Cause) { n.waited = cause }
+
+// The following methods of an inside.Account serve only other packages.
 
 // SetPolicy gives the account another policy, as Engine.SetPolicy does.
 func (a *accountState) SetPolicy(p *Policy) { a.changePolicy(p.resolve()) }

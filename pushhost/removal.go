@@ -49,7 +49,7 @@ func (h *Host) decide(ctx context.Context, ev push.Event) (push.Decision, error)
 	if prepared == nil {
 		return h.engine.Handle(ctx, ev)
 	}
-	ctx = inside.Push.WithBothSpellings(hostcall.OrBackground(ctx))
+	ctx = inside.Host.WithBothSpellings(hostcall.OrBackground(ctx))
 	given, givenErr := h.engine.Handle(ctx, ev)
 	d, err := h.engine.Handle(ctx, prepared)
 	if errors.Is(err, push.ErrMisuse) { // the server has not raised this event

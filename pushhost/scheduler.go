@@ -75,7 +75,7 @@ const (
 // memory. The accounts that need no Store then have a line of their own.
 func (s *scheduler) startWorker(a *accountState, slot *line.Task, isCall bool) {
 	l := &s.workers
-	if !s.host.isCluster() && inside.Push.OvertakesReads(s.host.local, a.jid) {
+	if !s.host.isCluster() && inside.Host.OvertakesReads(s.host.local, a.jid) {
 		l = &s.express
 	}
 	slot.Turn = workerTurn

@@ -333,7 +333,7 @@ func TestLookUpGoesByTimeOfArrival(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {
 		time.Sleep(time.Hour)
 		d := push.Decision{Account: juliet, Reason: push.ReasonNoRegistration}
-		inside.Push.SetEventWaited(&d, 30*time.Minute)
+		inside.Cluster.SetEventWaited(&d, 30*time.Minute)
 		ev := push.Offline{Account: juliet, Stanza: chat("m", juliet)}
 		s.History.Observer().Decided(1, time.Now(), ev, &d, 0)
 		for _, q := range []string{"00:30", "romeo@example.net 00:30", "juliet 00:30"} {

@@ -169,7 +169,7 @@ func (s *sums) replied(
 			v.mended = at.UnixNano()
 			s.incidents.End(n.Service, at)
 		}
-		if inside.Push.Waited(n)&(waitfor.Outage|waitfor.Turn) != 0 {
+		if inside.Inspector.Waited(n)&(waitfor.Outage|waitfor.Turn) != 0 {
 			s.incidents.AddDelayed(n.Service, n.Account, cmp.Or(n.Due, n.Since))
 		}
 		s.accepted(v, at, n.Service)

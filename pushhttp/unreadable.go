@@ -58,11 +58,11 @@ func (p *Handler) knownUnreadable() []string {
 	if h := p.cfg.History; h != nil {
 		return h.unreadableAccounts()
 	}
-	e := inside.Push.EngineOf(p.cfg.Engine)
+	e := inside.Inspector.EngineOf(p.cfg.Engine)
 	if e == nil {
 		return nil
 	}
-	if name := inside.Push.LastUnreadable(e); name != "" {
+	if name := inside.Inspector.LastUnreadable(e); name != "" {
 		return []string{name}
 	}
 	return nil

@@ -3,7 +3,7 @@
 // them to run the rules without an Engine.
 //
 // Package push declares and documents all that is named here. Its file
-// engine_door.go has the methods of [Push].
+// engine_door.go has the methods of the variables.
 package inside
 
 import (
@@ -15,9 +15,18 @@ import (
 	"github.com/xmpp-push/push/internal/inside/door"
 )
 
-// Push reaches the unexported parts of an Engine, a Decision and a
-// Notification.
+// Push creates accounts and dispatchers.
 var Push = push.Internal(door.Key{})
+
+// Each of these variables has what one user needs of an Engine, a Decision or a
+// Notification.
+var (
+	Cluster   = Push.Cluster   // for package cluster/jetstream
+	Host      = Push.Host      // for package pushhost
+	Inspector = Push.Inspector // for package pushhttp
+	Replay    = Push.Replay    // for package trace
+	Tests     = Push.Tests
+)
 
 // An Account is the state of one account, to which the rules apply. It has no
 // clock, goroutines, locks or I/O. See accountState in package push.
@@ -25,27 +34,25 @@ var Push = push.Internal(door.Key{})
 // The compiler cannot see what a method does with a pointer, so a local
 // Decision or Effects moves to the heap. Frequent callers reuse theirs.
 type Account interface {
-	// These methods apply events, and raise those that the host has left out.
-	Asks(ev push.Event, f push.Facts) []push.ChatQuestion
+	commonAccount
+	clusterAccount
+	replayAccount
+	testAccount
+}
+
+// commonAccount has the methods that each user of an Account calls.
+type commonAccount interface {
+	// These methods change the account.
 	Handle(ev push.Event, f push.Facts, d *push.Decision)
-	Overdue(now time.Time) (ev push.Event, next time.Time)
-	Over(now time.Time) (session string, next time.Time)
+	Load(rs []push.Registration, now time.Time, e *push.Effects)
+	Remove(k push.Key, reason push.Reason, e *push.Effects) bool
+	SetClaimNumber(session string, n uint32)
 
 	// These methods lead a notification to its push service.
 	Next() time.Time
 	Due(now time.Time, keys []push.Key, e *push.Effects) []push.Key
-	Ticket(k push.Key, now time.Time) sendqueue.Ticket
 	Begin(k push.Key, now time.Time, e *push.Effects) (push.Notification, bool)
 	End(k push.Key, reply push.Reply, now time.Time, e *push.Effects) push.Result
-	Flush(now time.Time)
-
-	// These methods change the account without an event.
-	Load(rs []push.Registration, now time.Time, e *push.Effects)
-	Interrupted(now time.Time, e *push.Effects)
-	Remove(k push.Key, reason push.Reason, e *push.Effects) bool
-	Notified(k push.Key, now time.Time, ids ...string) bool
-	SetClaimNumber(session string, n uint32)
-	SetPolicy(p *push.Policy)
 
 	// These methods let the account forget.
 	NextPrune(now time.Time) time.Time
@@ -56,12 +63,32 @@ type Account interface {
 	Loaded() bool
 	Registrations() []push.Registration
 	Waiting() []push.RegistrationStatus
-	AppendInUse(keys []push.Key) []push.Key
 	ClaimNumber(session string) uint32
-	InRoom(session string) bool
 	Status(now time.Time) push.AccountStatus
+}
+
+// clusterAccount has the methods that only a cluster needs.
+type clusterAccount interface {
+	Overdue(now time.Time) (ev push.Event, next time.Time)
+	Interrupted(now time.Time, e *push.Effects)
+	Notified(k push.Key, now time.Time, ids ...string) bool
+	AppendInUse(keys []push.Key) []push.Key
+	InRoom(session string) bool
 	AppendBinary(b []byte) ([]byte, error)
+}
+
+// replayAccount has the methods that only package trace needs.
+type replayAccount interface {
+	Ticket(k push.Key, now time.Time) sendqueue.Ticket
+	Flush(now time.Time)
+	SetPolicy(p *push.Policy)
 	MarshalBinary() ([]byte, error)
+}
+
+// testAccount has the methods that only tests need.
+type testAccount interface {
+	Asks(ev push.Event, f push.Facts) []push.ChatQuestion
+	Over(now time.Time) (session string, next time.Time)
 }
 
 // NewAccount returns an account with the stored registrations rs. If p is nil,
@@ -84,7 +111,7 @@ func RestoreAccount(name string, p *push.Policy, data []byte) (Account, error) {
 
 // A Dispatcher publishes the notifications of a cluster's node, and makes all
 // calls of the host's code for them. Push.NewDispatcher returns one. See
-// dispatcher in package push.
+// nodeDispatcher in package push.
 type Dispatcher interface {
 	Update(a door.Account, k push.Key, now time.Time)
 	SetShare(share float64)

@@ -299,7 +299,7 @@ func (s *agedServer) start(restore func(*agedAccount, *pushhost.Host)) {
 		return len(s.owed) == 0
 	}
 	require.Eventually(s.t, haveRung, 2*time.Minute, 10*time.Millisecond, "rings were lost")
-	isIdle := func() bool { return inside.Push.Sizes(engine)["operations"] == 0 }
+	isIdle := func() bool { return inside.Tests.Sizes(engine)["operations"] == 0 }
 	require.Eventually(s.t, isIdle, 10*time.Minute, 100*time.Millisecond)
 }
 

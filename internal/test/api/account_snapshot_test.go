@@ -112,7 +112,7 @@ func compareLivesBut(t testing.TB, a, b inside.Account, now, before time.Time) {
 			if n1.Since.Before(before) {
 				n1.Since = n2.Since
 				n1.Due = n2.Due
-				inside.Push.SetWaited(&n1, inside.Push.Waited(&n2))
+				inside.Tests.SetWaited(&n1, inside.Inspector.Waited(&n2))
 			}
 			require.Equal(t, n1, n2)
 			require.Equal(t, ok1, ok2)

@@ -170,7 +170,7 @@ func closeAtOnce(t *testing.T, e *Engine) {
 
 // parts returns the number of elements in each data structure of e. It is empty
 // if e holds nothing.
-func parts(e *Engine) map[string]int { return inside.Push.Sizes(e) }
+func parts(e *Engine) map[string]int { return inside.Tests.Sizes(e) }
 
 // keep adds registrations to a Store, without an Engine.
 func keep(t *testing.T, s Store, account string, keys ...Key) {

@@ -43,7 +43,7 @@ func TestQueueResult(t *testing.T) {
 		{Missing: true, Failure: ErrNotReached}:                sendqueue.Missing,
 		{Type: "cancel", Condition: "remote-server-not-found"}: sendqueue.Missing,
 	} {
-		assert.Equal(t, want, inside.Push.QueueResult(reply), "%+v", reply)
+		assert.Equal(t, want, inside.Replay.QueueResult(reply), "%+v", reply)
 	}
 }
 

@@ -649,7 +649,7 @@ func (b *book) sent(f *flight) {
 	noted := *n
 	// These two fields are only for operators, and snapshots do not keep them.
 	noted.Due = time.Time{}
-	inside.Push.SetWaited(&noted, 0)
+	inside.Tests.SetWaited(&noted, 0)
 	b.note("publish %+v", noted)
 	b.publishes++
 	r := b.now[id(n.Account, n.Key)]

@@ -110,7 +110,7 @@ func (s *sim) service(name string) *simService {
 			return v
 		}
 	}
-	v := &simService{name: name, queue: sendqueue.NewQueue(inside.Push.QueueLimits(s.policy))}
+	v := &simService{name: name, queue: sendqueue.NewQueue(inside.Replay.QueueLimits(s.policy))}
 	s.services = append(s.services, v)
 	return v
 }
@@ -238,7 +238,7 @@ func (s *sim) end(f *flight) {
 	var e push.Effects
 	res := f.a.End(f.k, f.reply, s.now, &e)
 	v := s.service(f.k.Service)
-	result := inside.Push.QueueResult(f.reply)
+	result := inside.Replay.QueueResult(f.reply)
 	if f.recalled {
 		result = sendqueue.Unsent
 	}
