@@ -2,14 +2,12 @@ package jetstream
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -19,7 +17,8 @@ import (
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
-// This file runs the commands for backups in cluster.md with NATS's own tool.
+// This file restores backups of the kind that d25e96ae's cluster.md describes,
+// with the commands of the changelog. Both need NATS's own tool.
 
 // TestBackup copies all three streams, deletes everything and restores it.
 func TestBackup(t *testing.T) {
@@ -46,24 +45,6 @@ func TestBackup(t *testing.T) {
 	got := awaitSent(t, svc, 2)
 	assert.Equal(t, 1, got.Count)
 	assert.Equal(t, "s", got.Options[0].Values[0])
-}
-
-// TestBackupInOwnNATS adds the user for backups to the guide's configuration.
-func TestBackupInOwnNATS(t *testing.T) {
-	t.Parallel()
-	b := newBackup(t)
-	withUser := "users = [" + commands(t, guide, "## Backups", 2)
-	nodesUser := nats.UserInfo("push", "s3cret")
-	srv := configured(t, "users = [", withUser)
-	n := join(t, dial(t, srv, nodesUser), "a", acceptAll)
-	handle(t, n, enable(juliet))
-	b.runAs("backup", "s3cret2", srv.ClientURL(), b.save)
-
-	srv = configured(t, "users = [", withUser)
-	b.runAs("backup", "s3cret2", srv.ClientURL(), b.restore)
-	svc := new(double.Publisher)
-	handle(t, join(t, dial(t, srv, nodesUser), "a", svc), message("m1"))
-	awaitSent(t, svc, 1)
 }
 
 // The owner shortens the log after the backup has copied the snapshots. No
@@ -97,38 +78,7 @@ func TestBackupWhileLogIsShortened(t *testing.T) {
 	}
 }
 
-// TestFromOneServerToThree follows the section "More or fewer servers".
-func TestFromOneServerToThree(t *testing.T) {
-	testenv.Slow(t)
-	testenv.Long(t)
-	t.Parallel()
-	b := newBackup(t)
-	s := newSite(t)
-	s.changePhones()
-	s.shortenLog()
-	s.changePhones()
-	s.stop()
-	b.run(s.server, b.save)
-
-	routes := freeAddrs(3)
-	for i, route := range routes {
-		s.server = start(t, embedded.Config{
-			Node: fmt.Sprint("n", i), Cluster: route, Routes: routes,
-			Listen: "127.0.0.1:0", Secret: "s3cret",
-		})
-	}
-	// This Join waits until NATS can store three copies.
-	require.NoError(t, joinErr(t, 2*time.Minute, s.server.Conn(), "a",
-		func(c *Config) { c.Name = "other" }))
-	b.run(s.server, strings.Replace(b.restore, "restore", "restore --replicas 3", 1))
-	s.join()
-	s.requirePhones()
-	assert.Equal(t, 3, s.node.Status().Copies)
-	assert.Empty(t, s.node.Status().Edited)
-	assert.NotContains(t, s.log.String(), gapText)
-}
-
-// A backup is a folder, and the commands of cluster.md that use it.
+// A backup is a folder, and the commands that use it.
 type backup struct {
 	t             *testing.T
 	dir           string
@@ -140,28 +90,24 @@ func newBackup(t *testing.T) *backup {
 		testenv.Missing(t, "no nats: go install github.com/nats-io/natscli/nats@latest")
 	}
 	return &backup{
-		t:       t,
-		dir:     t.TempDir(),
-		save:    commands(t, guide, "## Backups", 0),
-		restore: commands(t, guide, "## Backups", 1),
+		t:   t,
+		dir: t.TempDir(),
+		save: `for s in KV_push_snapshots KV_push_registrations PUSH_LOG; do
+			nats stream backup $s backup/$s --no-progress || exit 1
+		done`,
+		restore: commands(t, "../../docs/CHANGELOG.md", "### For a cluster", 0),
 	}
 }
 
 // run runs commands against a listeningNATS.
 func (b *backup) run(srv *embedded.Server, commands string) {
 	b.t.Helper()
-	b.runAs("push", "s3cret", srv.URL(), commands)
-}
-
-// runAs runs commands as a user of the NATS server at url.
-func (b *backup) runAs(user, password, url, commands string) {
-	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), 2*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "sh", "-c", commands)
 	cmd.Dir = b.dir
-	cmd.Env = append(os.Environ(), "HOME="+b.dir, "NATS_URL="+url,
-		"NATS_USER="+user, "NATS_PASSWORD="+password, "NATS_TIMEOUT=1m")
+	cmd.Env = append(os.Environ(), "HOME="+b.dir, "NATS_URL="+srv.URL(),
+		"NATS_USER=push", "NATS_PASSWORD=s3cret", "NATS_TIMEOUT=1m")
 	out, err := cmd.CombinedOutput()
 	require.NoError(b.t, err, "%s", out)
 }

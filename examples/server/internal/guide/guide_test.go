@@ -5,7 +5,10 @@ import (
 	"encoding/xml"
 	"fmt"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -36,18 +39,20 @@ func TestServerHasCodeOfPage(t *testing.T) {
 		return strings.Join(strings.Fields(string(text)), " ")
 	}
 	blocks := regexp.MustCompile("```go (.*?) ```").FindAllStringSubmatch(words("../../../../docs/cluster.md"), -1)
-	require.Greater(t, len(blocks), 1)
-	for _, block := range blocks[:2] {
+	require.NotEmpty(t, blocks)
+	for _, block := range blocks {
 		assert.Contains(t, words("server_test.go"), block[1])
 	}
 }
 
 // TestDay plays a day for users whose phone, laptop and contacts are on the
-// three nodes in all combinations. Each reply arrives on another node.
+// three nodes in all combinations. Each reply arrives on another node. In the
+// night, the cluster loses its disks, and the operator restores a backup.
 func TestDay(t *testing.T) {
 	testenv.Long(t)
 	testenv.Slow(t)
-	w := newWorld(t)
+	w := &world{t: t}
+	w.start(nil)
 	var users []*user
 	for i := range 27 {
 		u := &user{world: w, account: fmt.Sprintf("juliet%d@example.com", i)}
@@ -93,7 +98,14 @@ func TestDay(t *testing.T) {
 		u.receive(tybalt, true)
 	})
 	scene("a last message", 1, func(u *user) { u.receive(romeo, true) })
+	backup := w.backUp()
 	scene("the night", 0, func(*user) {})
+	w.stop()
+	w.start(backup)
+	scene("a message after the restore", 1, func(u *user) {
+		u.senderNode = w.servers[0]
+		u.receive(romeo, true)
+	})
 	t.Logf("%d alerts were due, and %d were sent", due, w.alerts.Load())
 }
 
@@ -101,11 +113,13 @@ func TestDay(t *testing.T) {
 type world struct {
 	t       *testing.T
 	servers [3]*server
+	stop    func()
 	alerts  atomic.Int64
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{t: t}
+// start starts new servers. Their folders contain the backup, unless it is nil.
+func (w *world) start(backup []byte) {
+	t := w.t
 	var addresses []string
 	for i := range w.servers {
 		addresses = append(addresses, freeport.Addr().String())
@@ -123,20 +137,33 @@ func newWorld(t *testing.T) *world {
 	for i, s := range w.servers {
 		others := slices.Concat(addresses[:i], addresses[i+1:])
 		dir := t.TempDir()
+		if backup != nil {
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "restore.db"), backup, 0o600))
+		}
 		go func() { started <- s.start(ctx, fmt.Sprint("n", i), dir, addresses[i], others) }()
 	}
 	for range w.servers {
 		require.NoError(t, <-started)
 	}
+	w.stop = sync.OnceFunc(w.stopServers)
 	t.Cleanup(w.stop)
 	for _, s := range w.servers {
 		isReady := func() bool { return s.node.Ready() == nil }
 		require.Eventually(t, isReady, 2*time.Minute, 50*time.Millisecond)
 	}
-	return w
 }
 
-func (w *world) stop() {
+// backUp asks a node for a backup, and returns its content.
+func (w *world) backUp() []byte {
+	answer := httptest.NewRecorder()
+	w.servers[1].admin.ServeHTTP(answer, httptest.NewRequest("POST", "/backup", nil))
+	require.Equal(w.t, http.StatusOK, answer.Code, answer.Body)
+	backup, err := os.ReadFile(strings.TrimSpace(answer.Body.String()))
+	require.NoError(w.t, err)
+	return backup
+}
+
+func (w *world) stopServers() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	for _, s := range w.servers {
