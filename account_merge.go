@@ -45,7 +45,7 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 			mustRead = true
 		}
 		r := a.regs[i]
-		if a.isConnected(r) { // as after a restart, where it connects later
+		if a.hasReturned(r) { // as after a restart, where it connects later
 			o.markConnected()
 			o.resetUnread()
 		}
@@ -60,6 +60,12 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 	}
 	a.endHolds()
 	return mustRead
+}
+
+// hasReturned reports whether r's device is connected to this process. A restored
+// session can count as connected although its phone has not come back.
+func (a *accountState) hasReturned(r *registration) bool {
+	return a.isConnected(r) && !a.boundSession(r).isAssumed
 }
 
 // usesHashKey reports whether anything depends on a.hashKey.
@@ -127,7 +133,7 @@ func (a *accountState) adoptPending(r, o *registration, now time.Time, eff *Effe
 	}
 	wasIdle := !r.pace.IsPending()
 	r.pace.Inherit(&o.pace, nil, a.pacing()) // the sessions of o have ended
-	if wasIdle && a.isConnected(r) {         // as after a restart, where it connects later
+	if wasIdle && a.hasReturned(r) {         // as after a restart, where it connects later
 		a.recordReturn(r, now, eff)
 	}
 }

@@ -219,18 +219,6 @@ func (f *follower) expectOwn(r *Registration, now time.Time) {
 	f.own[own] = now
 }
 
-// noteTakeover is called when the Engine has taken over from another process,
-// which may have changed any account. Only a Feed says which ones.
-func (e *Engine) noteTakeover() {
-	f := &e.feed
-	if f.store != nil {
-		return
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.noteChange(0, f.generation.Load()+1)
-}
-
 // This part says what the checks mean for an account.
 
 // confirmed returns the time up to which the follower knows all changes.

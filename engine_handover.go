@@ -82,9 +82,21 @@ func (o handoverOwner) TakeOver() {
 	}
 	err := e.restoreShelves(e.rereadCtx, e.cfg.StoreTimeout)
 	if err == nil {
-		e.noteTakeover()
+		e.doubtRegistrations()
 	} else if !e.closing.Load() {
 		e.warnInBackground("push: stored notifications cannot be read", "", err)
+	}
+}
+
+// doubtRegistrations lets each account be read again before it is needed, because
+// the other process may have changed any of them. That is only a guess, so alerts
+// wait only briefly for it. A Feed knows better.
+func (e *Engine) doubtRegistrations() {
+	if e.feed.store != nil {
+		return
+	}
+	for en := range e.accounts {
+		en.fresh.markOutdated()
 	}
 }
 
@@ -103,12 +115,13 @@ func (o handoverOwner) Warn(message string, err error) { o.e.warnInBackground(me
 // that this merge can make needless.
 func (e *Engine) decideInHandover(en *entry, ev Event, f *Facts, d *Decision) {
 	h := e.handover
+	e.shareHashKey(en) // a client may have enabled push before the Lease began
 	if h.RecordsAnswers() {
 		if an, ok := en.answerIn(ev, f.Now); ok {
 			h.RecordAnswer(en.name, an)
 		}
 	}
-	if !hasRestoredStanzas(ev) || !h.ExpectsMemory() {
+	if !hasRestoredStanzas(ev) || !h.CanHold() {
 		en.Handle(ev, *f, d)
 		return
 	}

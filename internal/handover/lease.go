@@ -76,7 +76,6 @@ func (h *Handover[A]) NoteEvent() {
 // renew calls Lease.Renew, and records the result.
 func (h *Handover[A]) renew(limit time.Duration) (Status, error) {
 	status, err := hostcall.Ask(h.cfg.Context, h.cfg.LeaseCalls, "", limit, h.cfg.Lease.Renew)
-	defer h.overlap.noteRenewal() // last, so that the result is in place by then
 	if err != nil {
 		return Status{}, err
 	}

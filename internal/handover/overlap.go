@@ -22,10 +22,9 @@ const patience = 10 * time.Second
 type overlap struct {
 	isShared atomic.Bool // Status.Shared of the last renewal that has succeeded
 
-	mu        sync.Mutex      // guards the fields below
-	until     time.Time       // when the overlap ends without a further sign, or zero
-	renewedAt time.Time       // when the last call of Lease.Renew has returned
-	held      map[string]bool // the accounts that wait
+	mu    sync.Mutex      // guards the fields below
+	until time.Time       // when the overlap ends without a further sign, or zero
+	held  map[string]bool // the accounts that wait
 }
 
 // extend records a sign that the memory will come.
@@ -35,26 +34,12 @@ func (o *overlap) extend() {
 	o.until = time.Now().Add(patience)
 }
 
-// noteRenewal records that a call of Lease.Renew has returned.
-func (o *overlap) noteRenewal() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.renewedAt = time.Now()
-}
-
-// ExpectsMemory reports whether the owner may have yet to merge the states of
-// another process. That is also the case if the last renewal is old, because a
-// process may have come and gone since. Without a Seed, the result is false,
-// because the owner could not compare the stanzas of two states.
-func (h *Handover[A]) ExpectsMemory() bool {
-	if h.Seed() == nil {
-		return false
-	}
-	o := &h.overlap
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return time.Now().Before(o.until) || time.Since(o.renewedAt) > watchPause
-}
+// CanHold reports whether it is any use to call Hold. Without a Seed, the owner
+// could not compare the stanzas of two states.
+//
+// A process that seems to be alone must call Hold too. Another one may have come,
+// and even gone, since the last renewal.
+func (h *Handover[A]) CanHold() bool { return h.Seed() != nil }
 
 // Hold records that the owner holds back an alert of the account. The Handover
 // calls Owner.Release when the memory has come, or will not come soon. It does

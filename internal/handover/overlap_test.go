@@ -12,7 +12,7 @@ import (
 func (r *rig) holdBeside() {
 	r.grant(true, 1)
 	r.begin()
-	require.True(r, r.h.ExpectsMemory())
+	require.True(r, r.h.CanHold())
 	r.h.Hold("juliet")
 }
 
@@ -26,10 +26,8 @@ func TestHoldLastsUntilTheShelfIsRead(t *testing.T) {
 		r.grant(false, 0, 1)
 		pass(5149 * ms)
 		assert.Equal(r, calls{"read 0"}, r.took())
-		assert.True(r, r.h.ExpectsMemory())
 		pass(ms)
 		assert.ElementsMatch(r, calls{"release juliet", "release nurse"}, r.took())
-		assert.False(r, r.h.ExpectsMemory())
 		pass(time.Hour)
 		assert.Equal(r, calls{"vacate 0"}, r.took())
 	})
@@ -73,19 +71,15 @@ func TestHoldDuringARenewalHurriesTheNext(t *testing.T) {
 	})
 }
 
-func TestLoneProcessExpectsMemoryOnlyInDoubt(t *testing.T) {
+func TestLoneProcessHoldsUntilTheNextRenewal(t *testing.T) {
 	play(t, func(r *rig) {
 		r.accounts[0] = []string{"juliet"}
 		r.begin()
-		assert.False(r, r.h.ExpectsMemory())
-		pass(second)
-		assert.False(r, r.h.ExpectsMemory())
-		pass(ms)
-		assert.True(r, r.h.ExpectsMemory(), "a process may have come and gone")
 		r.h.Hold("juliet")
-		pass(50 * ms)
+		pass(49 * ms)
+		assert.Empty(r, r.took())
+		pass(ms)
 		assert.Equal(r, calls{"release juliet"}, r.took())
-		assert.False(r, r.h.ExpectsMemory())
 	})
 }
 
@@ -113,7 +107,6 @@ func TestHoldEndsIfTheDatabaseFails(t *testing.T) {
 			assert.NotContains(r, r.took(), "release juliet", failing)
 			pass(3100 * ms)
 			assert.Contains(r, r.took(), "release juliet", failing)
-			assert.False(r, r.h.ExpectsMemory())
 		})
 	}
 }
@@ -133,11 +126,11 @@ func TestHoldLastsWhileAccountsAreRestored(t *testing.T) {
 	})
 }
 
-func TestNoMemoryIsExpectedWithoutASeed(t *testing.T) {
+func TestHoldIsNoUseWithoutASeed(t *testing.T) {
 	play(t, func(r *rig) {
 		r.status.Seed = ""
 		r.grant(true, 1)
 		r.begin()
-		assert.False(r, r.h.ExpectsMemory())
+		assert.False(r, r.h.CanHold())
 	})
 }

@@ -178,6 +178,6 @@ func TestWithoutALease(t *testing.T) {
 		r.h.NoteEvent()
 		pass(time.Hour)
 		assert.Equal(r, calls{"keep 0"}, r.took())
-		assert.False(r, r.h.ExpectsMemory())
+		assert.False(r, r.h.CanHold())
 	})
 }

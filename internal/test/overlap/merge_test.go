@@ -21,8 +21,11 @@ func (s *site) stanza(from, to, id, payload string) push.Stanza {
 }
 
 // archived returns the event for a text to Juliet.
-func (s *site) archived(from, id string) push.Event {
-	return push.ArchiveAdded{Account: juliet, Stanza: s.stanza(from, juliet, id, text)}
+func (s *site) archived(from, id string) push.Event { return s.archivedWith(from, id, text) }
+
+// archivedWith is like archived, for any payload.
+func (s *site) archivedWith(from, id, payload string) push.Event {
+	return push.ArchiveAdded{Account: juliet, Stanza: s.stanza(from, juliet, id, payload)}
 }
 
 var (
@@ -90,49 +93,115 @@ func TestUnreadCountsAreAdded(t *testing.T) {
 	})
 }
 
-// Only the old process knows when the call has begun.
-func TestOldCallDoesNotRingAfterAMerge(t *testing.T) {
-	for _, hasOwnChats := range []bool{false, true} {
+// Only the old process knows of the bot's draft. A correction without one would
+// not alert.
+func TestAnswerOfABotAlertsAfterAMerge(t *testing.T) {
+	const (
+		correction = text + `<replace xmlns="urn:xmpp:message-correct:0" id="1"/>`
+		draft      = correction + `<no-store xmlns="urn:xmpp:hints"/>`
+	)
+	for _, other := range []string{text, call} { // a call is remembered like a draft
 		play(t, func(s *site) {
-			old, next := s.start().withQueue(), s.start()
-			next.raise(s.archived(tybalt, "1"))
-			if hasOwnChats {
-				next.raise(push.ArchiveAdded{Account: juliet, Stanza: s.stanza(juliet, tybalt, "2", text)})
-			}
-			proposal := s.stanza(romeo, juliet, "call", call)
-			old.connectPhone()
-			old.raise(push.ArchiveAdded{Account: juliet, Stanza: proposal},
-				push.Offline{Account: juliet, Stanza: s.stanza(romeo, juliet, "3", text)})
-			s.published(10 * time.Minute)
+			old, next := s.start(), s.start()
+			next.raise(s.archivedWith(tybalt, "other", other))
+			old.raise(s.archived(romeo, "1"), s.archivedWith(romeo, "2", draft))
 			old.stop()
-			s.published(time.Minute)
-			next.raise(push.Offline{Account: juliet, Stanza: proposal})
-			for _, n := range s.published(time.Minute) {
-				assert.NotEqual(s, push.ClassUrgent, n.Class, "own chats: %t", hasOwnChats)
-			}
+			s.published(5 * time.Second)
+			next.raise(s.archivedWith(romeo, "3", correction))
+			rings := s.published(time.Minute)
+			require.Len(s, rings, 1, other)
+			assert.Equal(s, push.ClassImportant, rings[0].Class, other)
 		})
 	}
 }
 
-// stopAtOnce leaves Close no time to send anything.
-func (p *process) stopAtOnce() {
-	ctx, cancel := context.WithTimeout(p.site.Context(), 100*time.Millisecond)
-	defer cancel()
+func TestRetractionCancelsAMergedAlert(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		next.raise(s.archived(tybalt, "1"))
+		time.Sleep(time.Minute)
+		s.fail()
+		old.raise(s.archived(romeo, "2"))
+		old.stop()
+		time.Sleep(5 * time.Second)
+		next.raise(s.archivedWith(romeo, "3", `<retract xmlns="urn:xmpp:message-retract:1" id="2"/>`))
+		s.repair()
+		for _, n := range s.published(time.Hour) {
+			assert.Less(s, n.Class, push.ClassImportant)
+		}
+	})
+}
+
+func TestMessageThatWasReadStaysSilentAfterAMerge(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start().withQueue(), s.start()
+		next.raise(s.archived(tybalt, "1"))
+		old.connectPhone()
+		old.raise(s.archived(romeo, "2"), push.Displayed{Account: juliet, Chat: romeo, UpTo: "2"})
+		old.stop()
+		s.published(5 * time.Second)
+		next.raise(push.Offline{Account: juliet, Stanza: s.stanza(romeo, juliet, "2", text)})
+		assert.Empty(s, s.published(time.Minute))
+	})
+}
+
+// The phone has rung at the old process, and is connected to the new one when
+// that takes over. It loses its connection without having acknowledged anything.
+func TestOnlyARealReturnLetsAMessageRingAgain(t *testing.T) {
+	restored := push.SessionRestored{
+		Session: phoneSession, JID: juliet + "/phone", Bound: phoneKey, IsBound: true,
+	}
+	for _, hasReturned := range []bool{false, true} {
+		play(t, func(s *site) {
+			old, next := s.start().withQueue(), s.start()
+			old.raise(s.archived(romeo, "1"))
+			next.raise(s.archived(tybalt, "2"), restored)
+			if hasReturned {
+				next.raise(push.HibernationStart{Session: phoneSession},
+					push.HibernationEnd{Session: phoneSession})
+			}
+			old.stop()
+			s.published(time.Minute)
+			queue := []push.Stanza{s.stanza(romeo, juliet, "1", text)}
+			next.raise(push.HibernationStart{Session: phoneSession, Stanzas: queue})
+			assert.Equal(s, hasReturned, len(s.published(time.Minute)) > 0)
+		})
+	}
+}
+
+func TestConnectedPhoneHasNoUnreadMessagesAfterAMerge(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start().withQueue(), s.start()
+		old.raise(s.archived(romeo, "1"))
+		next.connectPhone()
+		old.stop()
+		s.published(time.Minute)
+		next.raise(push.SessionClose{Session: phoneSession}, s.archived(romeo, "2"))
+		rings := s.published(time.Minute)
+		require.Len(s, rings, 1)
+		assert.Equal(s, 1, rings[0].Unread)
+	})
+}
+
+// kill ends p without a further publish or write, but its Lease shows the end.
+func (p *process) kill() {
+	ctx, cancel := context.WithCancel(p.site.Context())
+	cancel()
 	_ = p.Close(ctx)
 }
 
-// The old process ends before the message has reached the sleeping phone's queue.
+// The old process dies before the message has reached the sleeping phone's queue.
 func TestMessageThatWasNotQueuedYetRings(t *testing.T) {
 	play(t, func(s *site) {
+		s.config.Keep = push.KeepAll
 		old, next := s.start(), s.start()
 		next.raise(s.archived(tybalt, "1"))
 		old.connectPhone()
 		old.raise(push.HibernationStart{Session: phoneSession})
 		s.published(time.Minute)
 		old.raise(s.archived(romeo, "2"))
-		s.fail()
-		old.stopAtOnce()
-		s.repair()
+		require.Empty(s, s.published(1500*time.Millisecond))
+		old.kill()
 		assert.Len(s, s.published(10*time.Minute), 1)
 	})
 }
@@ -147,13 +216,14 @@ func (s *site) hang() {
 
 func TestPublishInFlightIsRepeatedAfterAMerge(t *testing.T) {
 	play(t, func(s *site) {
+		s.config.Keep = push.KeepAll
 		old, next := s.start(), s.start()
 		next.raise(s.archived(tybalt, "1"))
 		s.published(time.Minute)
 		s.hang()
 		old.raise(s.archived(romeo, "2"))
-		require.Len(s, s.published(time.Second), 1)
-		old.stopAtOnce()
+		require.Len(s, s.published(2*time.Second), 1)
+		old.kill()
 		s.repair()
 		assert.Len(s, s.published(15*time.Second), 1)
 	})
@@ -190,34 +260,40 @@ func TestConnectedPhoneFetchesADelayedMessage(t *testing.T) {
 	})
 }
 
+// The takeover goes on for a second after Juliet's state.
 func TestDeviceThatTheOldProcessHasRemovedStaysSilent(t *testing.T) {
 	play(t, func(s *site) {
-		old, next := s.start(), s.start()
+		old := s.start()
+		s.keptLingers = time.Second
+		next := s.start()
+		next.raise(s.archived(tybalt, "1"))
+		s.published(time.Minute)
 		s.fail()
-		old.raise(s.archived(romeo, "1"))
-		next.raise(s.archived(tybalt, "2"))
-		time.Sleep(5 * time.Second)
-		_, err := s.db.MemoryStore.Remove(s.Context(), juliet, phoneKey)
+		old.raise(s.archived(romeo, "2"))
+		_, err := s.db.Remove(s.Context(), juliet, phoneKey)
 		require.NoError(s, err)
 		old.stop()
-		time.Sleep(time.Second)
 		s.repair()
 		assert.Empty(s, s.published(time.Hour))
 	})
 }
 
-func TestOnlyHerOwnMessageIsAnAnswer(t *testing.T) {
+// The new process remembers only some thousand answers.
+func TestOtherMessagesDisplaceNoAnswer(t *testing.T) {
 	play(t, func(s *site) {
 		old, next := s.start(), s.start()
 		s.fail()
 		old.raise(s.archived(romeo, "1"))
 		time.Sleep(5 * time.Second)
-		next.raise(s.archived(romeo, "2"))
-		time.Sleep(5 * time.Second)
+		next.raise(push.ArchiveAdded{Account: juliet, Stanza: s.stanza(juliet, romeo, "2", text)})
+		const stranger = "stranger@example.com" // has no phone
+		other := push.ArchiveAdded{Account: stranger, Stanza: s.stanza(romeo, stranger, "3", text)}
+		for range 17_000 {
+			next.raise(other)
+		}
 		old.stop()
 		s.repair()
-		time.Sleep(time.Hour)
-		assert.Equal(s, 2, s.service.Accepted(juliet))
+		assert.Empty(s, s.published(time.Hour))
 	})
 }
 

@@ -1,6 +1,7 @@
 package overlap
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -123,13 +124,16 @@ func TestHeldAlertRingsIfTheOldProcessLacksIt(t *testing.T) {
 	for _, account := range []string{"is stored", "is unknown"} {
 		t.Run("the account "+account, func(t *testing.T) {
 			play(t, func(s *site) {
-				old := s.start()
+				old, next := s.start(), s.start()
 				ph := old.login()
 				if account == "is stored" {
 					ph = old.sleeper()
+					s.db.Lasting = true
+					_, err := s.db.Lease("example.com").Renew(s.Context()) // a third process
+					require.NoError(s, err)
 				}
 				ph.queue = append(ph.queue, message(romeo, juliet, "unseen", text))
-				ph.move(s.start(), time.Minute)
+				ph.move(next, time.Minute)
 				rings := s.published(time.Second)
 				require.Len(s, rings, 1)
 				assert.Equal(s, 1, rings[0].Count)
@@ -201,6 +205,48 @@ func TestResumptionCancelsAHeldAlert(t *testing.T) {
 		ph.continueAt(s.start())
 		time.Sleep(time.Second)
 		ph.Resumed(1)
+		assert.Empty(s, s.published(10*time.Minute))
+	})
+}
+
+// At some of these times, the old process has just found that it is alone.
+func TestSessionReturnsFromAnUnseenProcess(t *testing.T) {
+	for at := time.Duration(0); at < 3*time.Second; at += 100 * time.Millisecond {
+		play(t, func(s *site) {
+			old := s.start()
+			time.Sleep(at)
+			ph := s.launch().login()
+			ph.Disconnected()
+			ph.gets("1", text)
+			require.Len(s, s.published(300*time.Millisecond), 1)
+			ph.move(old, time.Second)
+			assert.Empty(s, s.published(10*time.Minute), at)
+		})
+	}
+}
+
+// slowLeaser is a Leaser whose renewals take a second.
+type slowLeaser struct{ push.Leaser }
+
+func (l slowLeaser) Lease(host string) push.Lease { return slowLease{l.Leaser.Lease(host)} }
+
+type slowLease struct{ push.Lease }
+
+func (l slowLease) Renew(ctx context.Context) (push.LeaseStatus, error) {
+	time.Sleep(time.Second)
+	return l.Lease.Renew(ctx)
+}
+
+func TestPhoneThatLoggedInBeforeTheLeaseRingsOnce(t *testing.T) {
+	play(t, func(s *site) {
+		s.leaser = slowLeaser{s.db}
+		ph := s.launch().login()
+		s.leaser = nil
+		ph.Disconnected()
+		time.Sleep(time.Minute)
+		ph.gets("1", text)
+		require.Len(s, s.published(time.Minute), 1)
+		ph.move(s.start(), time.Second)
 		assert.Empty(s, s.published(10*time.Minute))
 	})
 }

@@ -6,6 +6,7 @@ package overlap
 import (
 	"context"
 	"fmt"
+	"iter"
 	"log/slog"
 	"testing"
 	"testing/synctest"
@@ -36,8 +37,8 @@ type site struct {
 	config push.Config
 	// leaser replaces the Leaser of db for the next process, unless it is nil.
 	leaser push.Leaser
-	// before is called before each call of the next process's Store, or is nil.
-	before double.Hook
+	// keptLingers is how long the next process's Kept lasts after its last state.
+	keptLingers time.Duration
 }
 
 func play(t *testing.T, story func(s *site)) {
@@ -61,20 +62,38 @@ type process struct {
 
 // start starts a process, and gives the others time to see it.
 func (s *site) start() *process {
+	p := s.launch()
+	time.Sleep(5 * time.Second)
+	return p
+}
+
+// launch starts a process.
+func (s *site) launch() *process {
 	leaser := s.leaser
 	if leaser == nil {
 		leaser = s.db
 	}
 	cfg := s.config
 	cfg.Host = "example.com"
-	cfg.Store = (&double.Store{Store: s.db, Before: s.before}).Full().WithLeaser(leaser)
+	store := &double.Store{Store: s.db, OnKept: lingering(s.db, s.keptLingers)}
+	cfg.Store = store.Full().WithLeaser(leaser)
 	cfg.Publisher = &s.service
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	host, engine, err := pushhost.New(cfg, push.New)
 	require.NoError(s, err)
 	s.Cleanup(func() { _ = host.Close(context.Background()) })
-	time.Sleep(5 * time.Second)
 	return &process{host, engine, s}
+}
+
+// lingering returns k.Kept with a pause before its end.
+func lingering(k push.Keeper,
+	pause time.Duration) func(context.Context) iter.Seq2[push.Kept, error] {
+	return func(ctx context.Context) iter.Seq2[push.Kept, error] {
+		return func(yield func(push.Kept, error) bool) {
+			k.Kept(ctx)(yield)
+			time.Sleep(pause)
+		}
+	}
 }
 
 func (p *process) stop() {
