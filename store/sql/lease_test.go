@@ -471,3 +471,56 @@ func TestLoneServerLeavesNoLeaseFile(t *testing.T) {
 		assert.Zero(t, files())
 	})
 }
+
+// The old holder ends without having seen the new one, and removes its file.
+func TestShelfIsTakenAlthoughItsFileIsGone(t *testing.T) {
+	d := newSQLite(t)
+	s := d.open(t, nil)
+	old, _ := newLease(t, s, "example.com")
+	next, _ := newLease(t, s, "example.com")
+	require.NoError(t, old.Vacate(ctx, 0))
+	shelves, _ := renew(t, next)
+	assert.Equal(t, []int{0, 1}, shelves)
+}
+
+// The new holder comes and goes between two renewals of the old one.
+func TestShelfOfAnUnseenHolderIsTaken(t *testing.T) {
+	backends(t, func(t *testing.T, d database) {
+		s := d.open(t, nil)
+		old, _ := newLease(t, s, "example.com")
+		next, _ := newLease(t, s, "example.com")
+		require.NoError(t, next.End(ctx))
+		shelves, _ := renew(t, old)
+		assert.Equal(t, []int{0, 1}, shelves)
+	})
+}
+
+// A killed server has left a device in the log, and the next one changes nothing.
+func TestStartCompletesTheFile(t *testing.T) {
+	d := newSQLite(t).fast()
+	synctest.Test(t, func(t *testing.T) {
+		mustEnable(t, d.open(t, nil), registration(account(0), "phone", 0), 5)
+		killed := newSQLite(t).fast()
+		copyFiles(t, d, killed, "", "-wal")
+		newLease(t, killed.open(t, nil), "example.com")
+		time.Sleep(time.Minute)
+		assert.Equal(t, 1, devicesInCopy(t, killed))
+	})
+}
+
+// Without triggers, nothing else says that the last holder has changed a device.
+func TestTakeoverEmptiesTheCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // so that no check of the log is due
+		d := newSQLite(t).fast()
+		s := d.open(t, nil)
+		old, _ := newLease(t, d.open(t, nil), "example.com")
+		next, _ := newLease(t, s, "example.com")
+		mustList(t, s, account(0))
+		_, isCached := s.Cached(account(0))
+		require.True(t, isCached)
+		require.NoError(t, old.End(ctx))
+		renew(t, next)
+		_, isCached = s.Cached(account(0))
+		assert.False(t, isCached)
+	})
+}
