@@ -95,7 +95,8 @@ var sqliteDialect = Dialect{
 	hasIndex: `SELECT count(*) FROM sqlite_master
 		WHERE type = 'index' AND name = ?1 AND tbl_name = ?2`,
 	// This statement deletes nothing, but locks the database for other writers.
-	lockAccounts: "DELETE FROM {registrations} WHERE account = ''",
+	// Its table has no triggers, which SQLite would compile for each call.
+	lockAccounts: "DELETE FROM {schema} WHERE 0",
 	triggers:     sqliteTriggers,
 	findTriggers: `SELECT iif(count(*) = 6, (SELECT schema_version FROM pragma_schema_version), 0)
 		FROM sqlite_master WHERE name IN (?1 || 'changes', ?1 || 'log_change',
