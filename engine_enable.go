@@ -162,7 +162,7 @@ func (j *enableJob) apply(e *Engine, en *entry, err error) {
 		e.queueUpdate(en, j.registration.Key, Update{LoggedIn: j.registration.Enabled})
 	}
 	e.removeAgain(en) // for the removals that came after the request
-	j.caller.answer(&d, nil)
+	j.caller.setResult(&d, nil)
 }
 
 // isRepeat reports whether the Store was free to write nothing for j.

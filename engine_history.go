@@ -23,9 +23,9 @@ import (
 //  3. limitHistories cuts off the list.
 
 // isWorthKeeping reports whether Close should store the account even if nothing
-// is unsent. A bot's answer would not alert without its drafts. The end of a
-// call would stop no device, and its copy in another client's queue would ring
-// again.
+// is unsent. A bot's final version would not alert without its drafts. The end
+// of a call would stop no device, and its copy in another client's queue would
+// ring again.
 //
 // While the Engine runs, KeepAll asks only hasHistory, because the other
 // reasons would make each later message cause a write.
@@ -38,7 +38,7 @@ func (en *entry) isWorthKeeping(now time.Time) bool {
 		return false
 	}
 	mayRepeatCall := en.recent.HasCalls() && en.mayHaveQueued(now)
-	return en.hasHistory(now) || en.awaitsAnswer() || mayRepeatCall || en.mayRing(now)
+	return en.hasHistory(now) || en.awaitsFinal() || mayRepeatCall || en.mayRing(now)
 }
 
 // hasHistory reports whether a device was notified of a stanza that may still
@@ -76,7 +76,7 @@ const (
 	needUnlikely                    // the devices seem to have all their stanzas
 	needPossible                    // a queue may hold a stanza that must not notify
 	needLikely                      // a device's session has not confirmed a notified stanza
-	needCertain                     // a queue holds an alert, or a bot has yet to answer
+	needCertain                     // a queue holds an alert, or a bot has yet to finish
 	needUrgent                      // a device rings, and would miss the end of its call
 )
 
@@ -88,7 +88,7 @@ func (en *entry) historyNeed(now time.Time) historyNeed {
 	case wasJustActive && en.mayRing(now):
 		return needUrgent
 	case slices.ContainsFunc(en.sessions, (*session).hasQueuedAlert),
-		en.alertOutlivesSession(now), en.awaitsAnswer():
+		en.alertOutlivesSession(now), en.awaitsFinal():
 		return needCertain
 	}
 	need := needUnlikely

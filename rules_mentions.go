@@ -30,21 +30,21 @@ func (c *chatFacts) mention(st *Stanza) Fact {
 // also returns why the result is FactUnknown.
 func (c *chatFacts) checkName(st *Stanza) (mentioned Fact, whyUnknown string) {
 	mentioned, whyUnknown = c.findName(st)
-	c.onlyAnswers = c.mention(st) != mentioned
+	c.onlyResponds = c.mention(st) != mentioned
 	return mentioned, whyUnknown
 }
 
 // findMention computes the result of mention, and says why it is FactUnknown.
 func (c *chatFacts) findMention(st *Stanza) (mentioned Fact, whyUnknown string) {
-	if c.info.Mentioned == FactUnknown && c.answersUser(st) {
+	if c.info.Mentioned == FactUnknown && c.respondsToUser(st) {
 		return FactYes, ""
 	}
 	return c.findName(st)
 }
 
-// answersUser reports whether the stanza is a reply or a reaction to a message
+// respondsToUser reports whether the stanza is a reply or a reaction to a message
 // of the user.
-func (c *chatFacts) answersUser(st *Stanza) bool {
+func (c *chatFacts) respondsToUser(st *Stanza) bool {
 	if st.Content == ContentReaction {
 		return c.refersToUser
 	}

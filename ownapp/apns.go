@@ -218,20 +218,20 @@ func (p *publisher) postAPNs(
 	})
 }
 
-// deviceError translates an answer for the token of n's device. With the status
+// deviceError translates a response for the token of n's device. With the status
 // 410, APNs says since when the token is dead. That does not hold if the app has
 // registered the token later [responses].
 func deviceError(n *push.Notification, status int, body []byte) error {
-	var answer struct{ Timestamp int64 }
-	_ = json.Unmarshal(body, &answer) // the answer of a proxy has no time
-	isOutdated := answer.Timestamp > 0 && time.UnixMilli(answer.Timestamp).Before(n.Enabled)
+	var response struct{ Timestamp int64 }
+	_ = json.Unmarshal(body, &response) // the response of a proxy has no time
+	isOutdated := response.Timestamp > 0 && time.UnixMilli(response.Timestamp).Before(n.Enabled)
 	if status == http.StatusGone && isOutdated {
 		return errRegisteredSince
 	}
 	return apnsError(status, body)
 }
 
-// apnsError translates an answer of APNs [responses].
+// apnsError translates a response of APNs [responses].
 func apnsError(status int, body []byte) error {
 	return appleError(status, apnsReason(body))
 }
@@ -251,13 +251,13 @@ func appleError(status int, reason string) error {
 	}
 	if status == http.StatusBadRequest && !isWrongTopic(reason) {
 		// Even BadDeviceToken does not prove that the token is dead. The wrong
-		// environment gives this answer for every token.
+		// environment gives this response for every token.
 		return refused(status, reason)
 	}
 	return tryLater(status, reason)
 }
 
-// voipError translates an answer for a VoIP token. A call cannot wait until the
+// voipError translates a response for a VoIP token. A call cannot wait until the
 // topic is corrected, and the topic of alerts may work.
 func voipError(status int, body []byte) error {
 	if reason := apnsReason(body); isWrongTopic(reason) {
@@ -288,9 +288,9 @@ func needsNewConnection(reason string) bool {
 	return false
 }
 
-// apnsReason returns the reason in the body of an answer, or "".
+// apnsReason returns the reason in the body of a response, or "".
 func apnsReason(body []byte) string {
-	var answer struct{ Reason string }
-	_ = json.Unmarshal(body, &answer) // the answer of a proxy has no reason
-	return answer.Reason
+	var response struct{ Reason string }
+	_ = json.Unmarshal(body, &response) // the response of a proxy has no reason
+	return response.Reason
 }

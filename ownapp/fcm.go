@@ -93,32 +93,32 @@ type fcmDetail struct {
 	Type            string `json:"@type"`
 	ErrorCode       string
 	FieldViolations []struct{ Field string }
-	// StatusCode and Reason are the answer of APNs, if isFromApple is true.
+	// StatusCode and Reason are the response of APNs, if isFromApple is true.
 	StatusCode int
 	Reason     string
 }
 
-// isFromApple reports whether d has an answer of APNs. Google's own details can
+// isFromApple reports whether d has a response of APNs. Google's own details can
 // have a reason too. See
 // https://firebase.google.com/docs/reference/fcm/rest/v1/ApnsError.
 func (d fcmDetail) isFromApple() bool {
 	return strings.HasSuffix(d.Type, ".ApnsError") && d.Reason != ""
 }
 
-// fcmError translates an answer of FCM [error-codes].
+// fcmError translates a response of FCM [error-codes].
 func fcmError(status int, body []byte) error {
-	var answer struct {
+	var response struct {
 		Error struct {
 			Status  string
 			Message string
 			Details []fcmDetail
 		}
 	}
-	_ = json.Unmarshal(body, &answer) // the answer of a proxy has no reason
-	reason := answer.Error.Status
+	_ = json.Unmarshal(body, &response) // the response of a proxy has no reason
+	reason := response.Error.Status
 	field := ""
 	var apple *fcmDetail
-	for _, detail := range answer.Error.Details {
+	for _, detail := range response.Error.Details {
 		if detail.isFromApple() {
 			apple = &detail
 		}
@@ -133,8 +133,8 @@ func fcmError(status int, body []byte) error {
 	if field != "" { // a bad token and a bad payload have the same reason
 		text += " in " + field
 	}
-	if answer.Error.Message != "" { // INVALID_ARGUMENT has many causes
-		text += ": " + answer.Error.Message
+	if response.Error.Message != "" { // INVALID_ARGUMENT has many causes
+		text += ": " + response.Error.Message
 	}
 	switch {
 	case reason == "UNREGISTERED":
@@ -148,7 +148,7 @@ func fcmError(status int, body []byte) error {
 		return tryLater(cmp.Or(apple.StatusCode, status), text)
 	case apple != nil:
 		return appleError(cmp.Or(apple.StatusCode, status), apple.Reason)
-	case status == http.StatusBadRequest && saysTooBig(answer.Error.Message):
+	case status == http.StatusBadRequest && saysTooBig(response.Error.Message):
 		return errTooBig
 	case reason == "SENDER_ID_MISMATCH", status == http.StatusBadRequest:
 		// The token may be good, and the project or the payload wrong.

@@ -17,10 +17,10 @@ import (
 //     bytes.
 //   - DELETE calls Unregister.
 //
-// The answer has one of these statuses:
+// The response has one of these statuses:
 //
 //   - 204: The change has been made.
-//   - 400: The request is malformed, and the body of the answer says why.
+//   - 400: The request is malformed, and the body of the response says why.
 //   - 401: The credentials are wrong.
 //   - 405: The request has another method.
 //   - 503: The app must repeat its request. The cause is logged.

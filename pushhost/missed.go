@@ -80,15 +80,16 @@ func (s *Session) mayMiss(m *message, st *push.Stanza) bool {
 	}
 	// A call rings on all devices, but not if the Engine handles it so late
 	// that it is a missed call.
-	return st.Class > push.ClassPlain || s.account.drafts.isAnswer(st)
+	return st.Class > push.ClassPlain || s.account.drafts.isFinal(st)
 }
 
 // drafts describes the message for which an account has last got a draft. The
 // Engine lets the first stored correction after drafts alert, as a bot's
-// answer. So the package must not lose that correction, although it is plain.
+// final version. So the package must not lose that correction, although it is
+// plain.
 type drafts struct {
 	message uint32 // the result of correctedKey, or zero
-	answer  uint32 // a hash of the answer, or zero until it has come
+	final   uint32 // a hash of the final version, or zero until it has come
 }
 
 // follow is called with the stanza of each call of Host.Message.
@@ -97,14 +98,14 @@ func (d *drafts) follow(st *push.Stanza) {
 	case key == 0:
 	case st.NoStore:
 		*d = drafts{message: key}
-	case key == d.message && d.answer == 0:
-		d.answer = uint32(contentKey(st)) | 1
+	case key == d.message && d.final == 0:
+		d.final = uint32(contentKey(st)) | 1
 	}
 }
 
-// isAnswer reports whether st is the answer, or a copy of it.
-func (d *drafts) isAnswer(st *push.Stanza) bool {
-	return d.answer != 0 && correctedKey(st) == d.message && uint32(contentKey(st))|1 == d.answer
+// isFinal reports whether st is the final version, or a copy of it.
+func (d *drafts) isFinal(st *push.Stanza) bool {
+	return d.final != 0 && correctedKey(st) == d.message && uint32(contentKey(st))|1 == d.final
 }
 
 // correctedKey returns a hash of the message that st corrects, or zero.

@@ -110,7 +110,7 @@ func TestAppendOutlastsElection(t *testing.T) {
 	var lastTry, now time.Duration
 	for missed := timeouts(0); now < timing.AppendFor; missed++ {
 		lastTry = now
-		now += answerTimeout(missed)
+		now += responseTimeout(missed)
 	}
 	assert.Greater(t, lastTry, timing.Election)
 }

@@ -70,7 +70,7 @@ func (n *Node) watchServer() {
 	}
 	reconnectAfterFailedWrite(o)
 	probe := probeOptions(o)
-	n.every(timing.Answer, func() {
+	n.every(timing.Response, func() {
 		if n.shouldReconnect(probe) {
 			_ = n.conn.ForceReconnect() // fails only if the host has closed it
 			n.log.say(slog.LevelWarn, "the NATS server does not answer; reconnecting")
@@ -186,7 +186,7 @@ func acceptsConnection(o nats.Options, url string) bool {
 // for one of them.
 func (n *Node) isServerSilent() bool {
 	before := n.conn.Stats()
-	for range timing.ServerSilent / timing.Answer {
+	for range timing.ServerSilent / timing.Response {
 		if n.conn.Status() != nats.CONNECTED || !n.pingTimesOut() {
 			return false
 		}
@@ -197,9 +197,9 @@ func (n *Node) isServerSilent() bool {
 }
 
 // pingTimesOut pings the NATS server, and reports whether it does not answer
-// within timing.Answer.
+// within timing.Response.
 func (n *Node) pingTimesOut() bool {
-	ctx, cancel := context.WithTimeout(n.ctx, timing.Answer)
+	ctx, cancel := context.WithTimeout(n.ctx, timing.Response)
 	defer cancel()
 	return errors.Is(n.conn.FlushWithContext(ctx), context.DeadlineExceeded)
 }

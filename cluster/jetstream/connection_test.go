@@ -150,7 +150,7 @@ func TestBusyServerGetsNoProbe(t *testing.T) {
 		conn, err := nats.Connect("", nats.InProcessServer(backloggedServer{messages: 1}))
 		require.NoError(t, err)
 		defer conn.Close()
-		time.Sleep(timing.Answer / 2) // the message arrives during the ping
+		time.Sleep(timing.Response / 2) // the message arrives during the ping
 		dialer := new(refusingNetwork)
 		n := fakeNode(t.Context(), conn)
 		assert.False(t, n.shouldReconnect(nats.Options{CustomDialer: dialer}))
@@ -266,7 +266,7 @@ func TestReconnectsOnlyIfItHelps(t *testing.T) {
 				// from a global pool, which virtual time does not allow.
 				reconnects := false
 				for !reconnects && time.Since(network.stall) < 20*time.Second {
-					time.Sleep(timing.Answer)
+					time.Sleep(timing.Response)
 					reconnects = n.shouldReconnect(probeOptions(&conn.Opts))
 				}
 				assert.Equal(t, c.reconnects, reconnects)

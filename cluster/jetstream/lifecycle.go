@@ -112,7 +112,7 @@ func (n *Node) startHandOver(ctx context.Context) {
 // a Publisher that hangs takes longer.
 func (n *Node) drainTimeout() time.Duration { return n.dispatcher.Policy().ReplyTimeout }
 
-var errNoAnswer = errors.New("the log does not answer")
+var errNoResponse = errors.New("the log does not answer")
 
 // handOver waits until this node owns no partitions, and gives up if the log
 // does not answer. That is normal if the NATS servers run inside the nodes
@@ -143,7 +143,7 @@ func (n *Node) handOver(ctx context.Context) error {
 			// detects that this incarnation has ended.
 			return nil
 		case waited > timing.Election, isLastNode && waited > timing.Leave:
-			return fmt.Errorf(failed, errNoAnswer)
+			return fmt.Errorf(failed, errNoResponse)
 		}
 	}
 	return nil

@@ -15,9 +15,9 @@ import (
 // This file sends and receives the messages of an account's owner. They go to
 // nodes that wait for Decisions, and to nodes with sessions of the account.
 
-// answer is a message with a Decision, for the node that waits for it. The
+// A ruling is a message with a Decision, for the node that waits for it. The
 // other fields identify the event.
-type answer struct {
+type ruling struct {
 	Partition int
 	Origin    partition.Origin
 	Batch     uint64
@@ -25,25 +25,25 @@ type answer struct {
 	Decision  push.Decision
 }
 
-func (n *Node) receiveAnswer(m *nats.Msg) {
-	var a answer
+func (n *Node) receiveRuling(m *nats.Msg) {
+	var a ruling
 	if err := partition.Decode(m.Data, &a); err == nil {
-		n.deliverAnswer(&a)
+		n.deliverRuling(&a)
 	}
 }
 
-// deliverAnswer passes a Decision to the call on this node that waits for it.
+// deliverRuling passes a Decision to the call on this node that waits for it.
 // It returns false if there is no such call.
-func (n *Node) deliverAnswer(a *answer) bool {
+func (n *Node) deliverRuling(a *ruling) bool {
 	if a.Partition < 0 || a.Partition >= len(n.partitions) {
 		return false
 	}
 	return n.partitions[a.Partition].queue.deliver(eventID{a.Origin, a.Batch, a.Index}, a.Decision)
 }
 
-// sendAnswer sends a Decision to the node that waits for it.
-func (n *Node) sendAnswer(a answer) {
-	if a.Origin.Node == n.cfg.Node && n.deliverAnswer(&a) {
+// sendRuling sends a Decision to the node that waits for it.
+func (n *Node) sendRuling(a ruling) {
+	if a.Origin.Node == n.cfg.Node && n.deliverRuling(&a) {
 		return
 	}
 	// If no call waits on this node, another node may have the same name.
@@ -78,7 +78,7 @@ func (l *localPartition) advise(a partition.Advice) {
 func (n *Node) sendTo(node, kind string, data []byte, deadline time.Time) {
 	ctx, cancel := context.WithDeadline(n.ctx, deadline)
 	defer cancel()
-	for wait := timing.ConfirmTry; ; wait = min(2*wait, timing.AnswerLongest) {
+	for wait := timing.ConfirmTry; ; wait = min(2*wait, timing.ResponseLongest) {
 		try, stop := context.WithTimeout(ctx, wait)
 		_, err := n.conn.RequestWithContext(try, n.names.node(node, kind), data)
 		stop()

@@ -305,11 +305,11 @@ func (m *settingsMonitor) faults() []string {
 	return nil
 }
 
-// recordAnswer records the result of a request for a stream, and reports
+// recordResponse records the result of a request for a stream, and reports
 // whether the stream counts as missing. It does when NATS has not found it
 // twice in a row. A single such answer can come from a server that has yet to
 // create its copy (jsStreamInfoRequest in server/jetstream_api.go).
-func (m *settingsMonitor) recordAnswer(stream string, err error) (isMissing bool) {
+func (m *settingsMonitor) recordResponse(stream string, err error) (isMissing bool) {
 	if !errors.Is(err, jetstream.ErrStreamNotFound) {
 		m.missing.Delete(stream)
 		return false
@@ -325,7 +325,7 @@ func (n *Node) monitoredInfo(ctx context.Context, within time.Duration,
 	name string) (*jetstream.StreamInfo, error) {
 	info, err := n.info(ctx, within, name)
 	if !errors.Is(err, jetstream.ErrStreamNotFound) {
-		n.settings.recordAnswer(name, err)
+		n.settings.recordResponse(name, err)
 		return info, err
 	}
 	var faults []string
@@ -334,7 +334,7 @@ func (n *Node) monitoredInfo(ctx context.Context, within time.Duration,
 		if stream != name {
 			_, answer = n.info(ctx, within, stream)
 		}
-		if n.settings.recordAnswer(stream, answer) {
+		if n.settings.recordResponse(stream, answer) {
 			text := "the stream " + stream + " is missing; " +
 				"see PushClusterEdited in docs/cluster.md"
 			n.log.warn(text, noPartition, answer)
@@ -433,7 +433,7 @@ func (n *Node) appendAgain() bool {
 		}
 		wg.Go(func() {
 			for _, data := range list {
-				if n.append(n.names.events(l.number), data, timing.AnswerLongest) != nil {
+				if n.append(n.names.events(l.number), data, timing.ResponseLongest) != nil {
 					failed.Store(true)
 					return
 				}

@@ -442,9 +442,9 @@ func TestLateCopies(t *testing.T) {
 // a second missing stream, cluster.md says to restore the backup.
 func TestOneAnswerMakesNoStreamMissing(t *testing.T) {
 	var m settingsMonitor
-	assert.False(t, m.recordAnswer(logStream, jetstream.ErrStreamNotFound))
-	assert.False(t, m.recordAnswer(logStream, nil))
-	assert.False(t, m.recordAnswer(logStream, jetstream.ErrStreamNotFound))
-	assert.False(t, m.recordAnswer(snapshotsStream, jetstream.ErrStreamNotFound))
-	assert.True(t, m.recordAnswer(logStream, jetstream.ErrStreamNotFound))
+	assert.False(t, m.recordResponse(logStream, jetstream.ErrStreamNotFound))
+	assert.False(t, m.recordResponse(logStream, nil))
+	assert.False(t, m.recordResponse(logStream, jetstream.ErrStreamNotFound))
+	assert.False(t, m.recordResponse(snapshotsStream, jetstream.ErrStreamNotFound))
+	assert.True(t, m.recordResponse(logStream, jetstream.ErrStreamNotFound))
 }

@@ -185,7 +185,7 @@ func (r *bucketReader) isCurrent(uptime time.Duration) bool {
 func (r *bucketReader) catchUp(ctx context.Context) error {
 	n := r.node
 	began := time.Now()
-	regs, err := n.monitoredInfo(ctx, answerTimeout(r.timeouts), "KV_"+n.names.regs)
+	regs, err := n.monitoredInfo(ctx, responseTimeout(r.timeouts), "KV_"+n.names.regs)
 	r.timeouts.count(err)
 	if err != nil {
 		return err
@@ -195,7 +195,7 @@ func (r *bucketReader) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	last, err := n.lastSeq(ctx, 2*timing.Answer, regs)
+	last, err := n.lastSeq(ctx, 2*timing.Response, regs)
 	if err != nil {
 		return err
 	}
@@ -301,17 +301,17 @@ func (n *Node) forgetStreams() {
 // bucket of registrations, and was requested at the time start.
 func (n *Node) checkStreams(ctx context.Context, start time.Time,
 	regs *jetstream.StreamInfo) (*jetstream.StreamInfo, error) {
-	ctx, cancel := context.WithTimeout(ctx, timing.Answer)
+	ctx, cancel := context.WithTimeout(ctx, timing.Response)
 	defer cancel()
 	n.copies.check(regs, start, &n.log)
-	log, err := n.monitoredInfo(ctx, timing.Answer, n.names.stream)
+	log, err := n.monitoredInfo(ctx, timing.Response, n.names.stream)
 	if err != nil {
 		return nil, err
 	}
 	n.copies.check(log, start, &n.log)
 	n.checkStorage(ctx, log)
 	n.checkRepublish(&log.Config)
-	if snaps, err := n.monitoredInfo(ctx, timing.Answer, "KV_"+n.names.snaps); err == nil {
+	if snaps, err := n.monitoredInfo(ctx, timing.Response, "KV_"+n.names.snaps); err == nil {
 		n.copies.check(snaps, start, &n.log)
 		n.checkSettings(start, log, regs, snaps)
 	}
@@ -355,7 +355,7 @@ func (s *streams) entries(ctx context.Context, lastRead, newest uint64,
 		req := readRequest{
 			stream: stream, subjects: ">", start: lastRead + 1, limit: entriesBatch,
 			inbox:        fmt.Sprint(inbox, ".", turn),
-			firstTimeout: answerTimeout(missed), timeout: timing.AnswerLongest,
+			firstTimeout: responseTimeout(missed), timeout: timing.ResponseLongest,
 		}
 		_, err := s.readBatch(ctx, sub, req, func(m *nats.Msg, seq uint64, _ time.Time) error {
 			return entry(m.Header.Get("Nats-Subject"), m.Data, seq)
@@ -377,7 +377,7 @@ func (s *streams) entries(ctx context.Context, lastRead, newest uint64,
 			continue
 		}
 		// The replica does not have the next entry yet. Ask the leader.
-		m, err := s.nextFromLeader(ctx, timing.AnswerLongest, stream, ">", lastRead+1)
+		m, err := s.nextFromLeader(ctx, timing.ResponseLongest, stream, ">", lastRead+1)
 		if err != nil {
 			return err
 		}

@@ -83,7 +83,7 @@ const gapText = "a snapshot or a part of the log is missing; " +
 // readAccount returns the registrations that the bucket has for an account. It
 // reports whether the bucket has a complete entry.
 func (n *Node) readAccount(account string) ([]push.Registration, bool, error) {
-	value, _, err := n.latest(n.ctx, timing.AnswerLongest, n.names.regs, regKey(account))
+	value, _, err := n.latest(n.ctx, timing.ResponseLongest, n.names.regs, regKey(account))
 	if err != nil || len(value) == 0 {
 		return nil, false, err
 	}

@@ -401,10 +401,10 @@ func (s *streams) permissionError() error {
 // request must be repeated soon. But if a server is busy, it replies late, and
 // a short timeout would always end before the reply.
 
-// answerTimeout returns the timeout for the next request after a number of
+// responseTimeout returns the timeout for the next request after a number of
 // consecutive timeouts.
-func answerTimeout(missed timeouts) time.Duration {
-	return min(timing.Answer<<min(max(missed-2, 0), 8), timing.AnswerLongest)
+func responseTimeout(missed timeouts) time.Duration {
+	return min(timing.Response<<min(max(missed-2, 0), 8), timing.ResponseLongest)
 }
 
 // timeouts counts consecutive timeouts.
@@ -440,7 +440,7 @@ func (n *Node) retry(ctx context.Context, what string, f func(ctx context.Contex
 	var cause error
 	var causeAt time.Time
 	for {
-		try, cancel := context.WithTimeout(ctx, answerTimeout(missed))
+		try, cancel := context.WithTimeout(ctx, responseTimeout(missed))
 		err := f(try)
 		cancel()
 		if err != nil && !isTimeout(err) {

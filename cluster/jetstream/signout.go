@@ -80,9 +80,9 @@ func (n *Node) sendSignOut(ctx context.Context, node, account string) error {
 		return err
 	}
 	for missed := timeouts(0); slices.Contains(n.members.Receivers(time.Now()), node); {
-		err := request("here", nil, answerTimeout(missed))
+		err := request("here", nil, responseTimeout(missed))
 		if err == nil {
-			err = request("signout", n.format.encode(signOut{account}), answerTimeout(missed))
+			err = request("signout", n.format.encode(signOut{account}), responseTimeout(missed))
 			// A node of an earlier version is there, but takes no sign-outs.
 			if err == nil || errors.Is(err, nats.ErrNoResponders) {
 				return nil
@@ -120,7 +120,7 @@ func (n *Node) receiveSignOut(m *nats.Msg) {
 		return
 	}
 	go func() {
-		ctx, cancel := context.WithTimeout(n.ctx, timing.AnswerLongest)
+		ctx, cancel := context.WithTimeout(n.ctx, timing.ResponseLongest)
 		defer cancel()
 		if end := n.endSessions.Load(); end != nil && (*end)(ctx, request.Account) != nil {
 			return

@@ -54,7 +54,7 @@ func (f *formatVersion) encode(v any) []byte { return partition.Encode(f.version
 // clusterVersion returns the format version that is stored in the bucket of
 // snapshots, and the revision of its key.
 func (n *Node) clusterVersion(ctx context.Context) (version int, rev uint64, err error) {
-	value, rev, err := n.latest(ctx, timing.AnswerLongest, n.names.snaps, versionKey)
+	value, rev, err := n.latest(ctx, timing.ResponseLongest, n.names.snaps, versionKey)
 	if err != nil || rev == 0 {
 		return partition.First, 0, err
 	}
@@ -103,7 +103,7 @@ func (n *Node) isNewCluster(ctx context.Context) (bool, error) {
 		return false, nil
 	}
 	for _, s := range streams {
-		info, err := n.info(ctx, timing.AnswerLongest, s.Config.Name)
+		info, err := n.info(ctx, timing.ResponseLongest, s.Config.Name)
 		switch {
 		case err != nil:
 			return false, err
@@ -138,7 +138,7 @@ func (n *Node) compareVersions() {
 			defer n.format.raising.Store(false)
 			if err := n.raiseVersion(reads); err != nil && n.ctx.Err() == nil {
 				n.log.warn("format version was not raised", noPartition, err)
-				sleep(n.ctx, timing.Answer)
+				sleep(n.ctx, timing.Response)
 			}
 		})
 	}
@@ -146,7 +146,7 @@ func (n *Node) compareVersions() {
 
 // raiseVersion sets the format version of the cluster.
 func (n *Node) raiseVersion(version int) error {
-	ctx, cancel := context.WithTimeout(n.ctx, 2*timing.AnswerLongest)
+	ctx, cancel := context.WithTimeout(n.ctx, 2*timing.ResponseLongest)
 	defer cancel()
 	v, err := n.storeVersion(ctx, version)
 	if err != nil {

@@ -17,7 +17,7 @@
 //
 //   - written.go: has the user written in this chat, or this line of a room?
 //   - calls.go: when did this call begin?
-//   - drafts.go: is this correction the answer that follows a bot's drafts?
+//   - drafts.go: is this correction the final version that follows a bot's drafts?
 //   - alerts.go: may this chat alert on this device again?
 //   - memory.go: how is a Memory pruned, merged and stored?
 //

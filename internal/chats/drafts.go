@@ -10,9 +10,10 @@ import (
 
 // This file remembers which messages have had drafts. A bot sends a
 // placeholder, and corrects it again and again while it writes. These
-// corrections are drafts. The first other correction after them is the answer.
+// corrections are drafts. The first other correction after them is the final
+// version.
 
-// A Correction describes a correction that is a draft, or may be an answer.
+// A Correction describes a correction that is a draft, or may be a final version.
 type Correction struct {
 	// Sender is the hash of the sender.
 	Sender uint32
@@ -29,11 +30,11 @@ type Correction struct {
 type draftedMessage struct {
 	// sender and message are Correction.Sender and Correction.Message.
 	sender, message uint32
-	// answer is Correction.ID of the latest answer, or zero.
-	answer uint32
-	// at is when an event last contained a draft or the answer.
+	// final is Correction.ID of the latest final version, or zero.
+	final uint32
+	// at is when an event last contained a draft or the final version.
 	at unixtime.Seconds
-	// open is set if no answer has followed the latest draft.
+	// open is set if no final version has followed the latest draft.
 	open bool
 }
 
@@ -43,24 +44,24 @@ type draftedList []draftedMessage
 // maxDrafted limits the length of a draftedList.
 const maxDrafted = 32
 
-// NoteCorrection records a draft or an answer, and reports whether c is an
-// answer. Other corrections change nothing.
+// NoteCorrection records a draft or a final version, and reports whether c is an
+// final version. Other corrections change nothing.
 //
 // The function draftFollows reports whether the event of c has a later draft of
 // the same message. A queue can contain a correction from before the drafts,
-// which is no answer. The function is called only if its result matters.
+// which is no final version. The function is called only if its result matters.
 //
-// Later events can contain the same drafts and the same answer again. They come
-// in their first order, and so lead to the same result.
+// Later events can contain the same drafts and the same final version again.
+// They come in their first order, and so lead to the same result.
 func (m *Memory) NoteCorrection(c Correction, draftFollows func() bool,
-	now time.Time) (isAnswer bool) {
-	m.drafted, isAnswer = m.drafted.follow(c, draftFollows, unixtime.ToSeconds(now))
-	return isAnswer
+	now time.Time) (isFinal bool) {
+	m.drafted, isFinal = m.drafted.follow(c, draftFollows, unixtime.ToSeconds(now))
+	return isFinal
 }
 
 // follow implements NoteCorrection, and returns the changed list.
 func (l draftedList) follow(c Correction, draftFollows func() bool,
-	now unixtime.Seconds) (_ draftedList, isAnswer bool) {
+	now unixtime.Seconds) (_ draftedList, isFinal bool) {
 	i := l.index(c.Message)
 	switch {
 	case c.IsDraft && i < 0:
@@ -69,15 +70,15 @@ func (l draftedList) follow(c Correction, draftFollows func() bool,
 		l[i].open = true
 	case i < 0:
 		return l, false
-	case l[i].answer == c.ID, l[i].open && !draftFollows():
+	case l[i].final == c.ID, l[i].open && !draftFollows():
 		l[i].open = false
-		l[i].answer = c.ID
-		isAnswer = true
+		l[i].final = c.ID
+		isFinal = true
 	default:
 		return l, false
 	}
 	l[i].at = now
-	return l, isAnswer
+	return l, isFinal
 }
 
 // add adds the message that a draft corrects, and returns the changed list. If
@@ -102,28 +103,28 @@ func (l draftedList) index(message uint32) int {
 }
 
 // HasDrafts reports whether any message has had drafts. If not, no correction
-// is an answer, and the caller need not compute its hashes.
+// is a final version, and the caller need not compute its hashes.
 func (m *Memory) HasDrafts() bool { return len(m.drafted) > 0 }
 
 // HasDraftsOf reports whether a message has had drafts. The argument is
 // [Correction.Message].
 func (m *Memory) HasDraftsOf(message uint32) bool { return m.drafted.index(message) >= 0 }
 
-// AwaitsAnswer reports whether any message has drafts, but no answer yet.
-func (m *Memory) AwaitsAnswer() bool {
+// AwaitsFinal reports whether any message has drafts, but no final version yet.
+func (m *Memory) AwaitsFinal() bool {
 	return slices.ContainsFunc(m.drafted, func(d draftedMessage) bool { return d.open })
 }
 
 func (m *Memory) codeDrafted(c *snapshot.Codec) {
 	for i := 0; snapshot.HasElement(c, (*[]draftedMessage)(&m.drafted), i); i++ {
 		d := &m.drafted[i]
-		c.Uint32(&d.sender, &d.message, &d.answer)
+		c.Uint32(&d.sender, &d.message, &d.final)
 		c.Seconds(&d.at)
 		c.Flags(&d.open)
 	}
 }
 
-// A Rehearsal finds the answers among the corrections of an event, without
+// A Rehearsal finds the final versions among the corrections of an event, without
 // changing a Memory. It needs no allocation. The zero Rehearsal stands for a
 // Memory without drafts.
 type Rehearsal struct {
@@ -135,8 +136,8 @@ type Rehearsal struct {
 func (r *Rehearsal) Begin(m *Memory) { r.length = copy(r.drafted[:], m.drafted) }
 
 // NoteCorrection is like [Memory.NoteCorrection], but changes only r.
-func (r *Rehearsal) NoteCorrection(c Correction, draftFollows func() bool) (isAnswer bool) {
-	list, isAnswer := draftedList(r.drafted[:r.length]).follow(c, draftFollows, 0)
+func (r *Rehearsal) NoteCorrection(c Correction, draftFollows func() bool) (isFinal bool) {
+	list, isFinal := draftedList(r.drafted[:r.length]).follow(c, draftFollows, 0)
 	r.length = len(list)
-	return isAnswer
+	return isFinal
 }

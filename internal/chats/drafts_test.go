@@ -24,24 +24,24 @@ func TestAnswerFollowsDrafts(t *testing.T) {
 	var m Memory
 	var r Rehearsal
 	for _, step := range []struct {
-		name                           string
-		c                              Correction
-		draftFollows, isAnswer, awaits bool
+		name                          string
+		c                             Correction
+		draftFollows, isFinal, awaits bool
 	}{
 		{name: "correction without drafts", c: correction(1, 3)},
 		{name: "draft", c: draft(1), awaits: true},
 		{name: "other message", c: correction(9, 3), awaits: true},
 		{name: "old correction in a queue", c: correction(1, 3), draftFollows: true, awaits: true},
-		{name: "answer", c: correction(1, 5), isAnswer: true},
-		{name: "its copy", c: correction(1, 5), isAnswer: true},
+		{name: "answer", c: correction(1, 5), isFinal: true},
+		{name: "its copy", c: correction(1, 5), isFinal: true},
 		{name: "later correction", c: correction(1, 7)},
 		{name: "new draft", c: draft(1), awaits: true},
-		{name: "new answer", c: correction(1, 9), isAnswer: true},
+		{name: "new answer", c: correction(1, 9), isFinal: true},
 	} {
 		follows := func() bool { return step.draftFollows }
-		assert.Equal(t, step.isAnswer, r.NoteCorrection(step.c, follows), step.name)
-		assert.Equal(t, step.isAnswer, m.NoteCorrection(step.c, follows, noon), step.name)
-		assert.Equal(t, step.awaits, m.AwaitsAnswer(), step.name)
+		assert.Equal(t, step.isFinal, r.NoteCorrection(step.c, follows), step.name)
+		assert.Equal(t, step.isFinal, m.NoteCorrection(step.c, follows, noon), step.name)
+		assert.Equal(t, step.awaits, m.AwaitsFinal(), step.name)
 	}
 }
 

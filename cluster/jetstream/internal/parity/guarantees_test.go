@@ -80,7 +80,7 @@ func TestNotifiedOnce(t *testing.T) {
 func TestRepeatedUntilAccepted(t *testing.T) {
 	both(t, func(w *world) {
 		w.service.Reply = func(_ context.Context, n *push.Notification) error {
-			return []error{errNoAnswer, errLater, nil}[n.Try-1]
+			return []error{errNoResponse, errLater, nil}[n.Try-1]
 		}
 		w.start(push.Config{Policy: quickRetries})
 		w.enable(juliet)
@@ -97,7 +97,7 @@ func TestOutageEnds(t *testing.T) {
 		var accepted atomic.Int64
 		w.service.Reply = func(_ context.Context, n *push.Notification) error {
 			if !works.Load() {
-				return errNoAnswer
+				return errNoResponse
 			}
 			accepted.Add(int64(n.Count))
 			return nil
@@ -206,7 +206,7 @@ func TestIgnoredDevicesHarmNoOther(t *testing.T) {
 		const devices = 10
 		w.service.Reply = func(ctx context.Context, n *push.Notification) error {
 			if n.Try == 1 {
-				return errNoAnswer
+				return errNoResponse
 			}
 			return ignore(ctx, n)
 		}
@@ -253,7 +253,7 @@ func TestCallPreempts(t *testing.T) {
 
 func TestCallToBrokenService(t *testing.T) {
 	both(t, func(w *world) {
-		w.service.Reply = func(context.Context, *push.Notification) error { return errNoAnswer }
+		w.service.Reply = func(context.Context, *push.Notification) error { return errNoResponse }
 		w.start(push.Config{Policy: push.Policy{BreakAfter: 1, ProbeEvery: time.Hour}})
 		w.enable(juliet, nurse)
 		w.raise(message(nurse, "m1"))
@@ -532,7 +532,7 @@ func TestOwnAppReplacesToken(t *testing.T) {
 	const service = "apns.example.com"
 	own := ownapp.Config{SharedTokens: true, APNs: []ownapp.App{{
 		Service: service, URL: "https://apns.invalid", BundleID: "com.example.chat",
-		AccessToken: func(context.Context) (string, error) { return "", errNoAnswer },
+		AccessToken: func(context.Context) (string, error) { return "", errNoResponse },
 	}}}
 	both(t, func(w *world) {
 		cfg := w.complete(push.Config{Policy: push.Policy{CarryStanzas: true}})

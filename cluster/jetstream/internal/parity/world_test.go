@@ -411,9 +411,9 @@ var (
 	phone        = push.Key{Service: "push.example.net", Node: "phone"}
 	phoneSession = push.SessionID{Account: juliet, ID: "phone"}
 
-	errNoAnswer = errors.New("no answer")
-	errLater    = &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
-	errGone     = &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
+	errNoResponse = errors.New("no answer")
+	errLater      = &push.ReplyError{Type: "wait", Condition: "resource-constraint"}
+	errGone       = &push.ReplyError{Type: "cancel", Condition: "item-not-found"}
 )
 
 // users returns the names of n accounts.
