@@ -138,32 +138,32 @@ func (a *accountState) adoptPending(r, o *registration, now time.Time, eff *Effe
 	}
 }
 
-// This part lets an answer at this process cancel the other one's alert.
+// This part lets a sighting at this process cancel the other one's alert.
 
-// An answer is an event by which the user has read a chat: her own message or
+// A sighting is an event by which the user has read a chat: her own message or
 // marker, or Displayed.
 //
-// Limit: Her lines in rooms are no answers, and a sender's retraction does not
+// Limit: Her lines in rooms are no sightings, and a sender's retraction does not
 // reach the other process's alert either.
-type answer struct {
+type sighting struct {
 	event Event
 	at    time.Time
 }
 
-// answerIn returns ev as an answer, if it is one.
-func (a *accountState) answerIn(ev Event, now time.Time) (_ answer, ok bool) {
+// sightingIn returns ev as a sighting, if it is one.
+func (a *accountState) sightingIn(ev Event, now time.Time) (_ sighting, ok bool) {
 	switch ev := ev.(type) {
 	case Displayed:
-		return answer{ev, now}, ev.UpTo != ""
+		return sighting{ev, now}, ev.UpTo != ""
 	case ArchiveAdded:
 		st := &ev.Stanza
 		isOwn := st.isMessage() && st.Type != MessageError && addr.Bare(st.From) == a.jid()
 		if _, reads := st.marksRead(); isOwn && reads && !st.History {
-			return answer{copyEvent(ev, withoutXML), now}, true
+			return sighting{copyEvent(ev, withoutXML), now}, true
 		}
-	default: // no other event is an answer
+	default: // no other event is a sighting
 	}
-	return answer{}, false
+	return sighting{}, false
 }
 
 // withoutXML returns st without the field XML, which can be long.
@@ -172,14 +172,15 @@ func withoutXML(st Stanza) Stanza {
 	return st
 }
 
-// repeatAnswer applies an answer that another state of the account has seen. If
-// it names no message, it reads only those that came at least a second earlier.
-func (a *accountState) repeatAnswer(an answer, now time.Time, eff *Effects) {
-	switch ev := an.event.(type) {
+// repeatSighting applies a sighting that another state of the account has seen.
+// If it names no message, it reads only those that came at least a second
+// earlier.
+func (a *accountState) repeatSighting(s sighting, now time.Time, eff *Effects) {
+	switch ev := s.event.(type) {
 	case Displayed:
 		a.handleDisplayed(ev, now, eff)
 	case ArchiveAdded:
-		a.handleOwn(&ev.Stanza, signPlace{source: signQueued, arrival: toSeconds(an.at)}, now, eff)
-	default: // answerIn returns no other event
+		a.handleOwn(&ev.Stanza, signPlace{source: signQueued, arrival: toSeconds(s.at)}, now, eff)
+	default: // sightingIn returns no other event
 	}
 }

@@ -19,7 +19,7 @@ import (
 
 // initHandover sets e.handover, with those abilities that the Store has.
 func (e *Engine) initHandover() {
-	e.handover = handover.New[answer](handover.Config{
+	e.handover = handover.New[sighting](handover.Config{
 		Owner:      handoverOwner{e},
 		Lease:      e.newLease(),
 		LeaseCalls: &e.hooks.lease,
@@ -116,9 +116,9 @@ func (o handoverOwner) Warn(message string, err error) { o.e.warnInBackground(me
 func (e *Engine) decideInHandover(en *entry, ev Event, f *Facts, d *Decision) {
 	h := e.handover
 	e.shareHashKey(en) // a client may have enabled push before the Lease began
-	if h.RecordsAnswers() {
-		if an, ok := en.answerIn(ev, f.Now); ok {
-			h.RecordAnswer(en.name, an)
+	if h.RecordsSightings() {
+		if s, ok := en.sightingIn(ev, f.Now); ok {
+			h.RecordSighting(en.name, s)
 		}
 	}
 	if !hasRestoredStanzas(ev) || !h.CanHold() {

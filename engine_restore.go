@@ -208,8 +208,8 @@ func (e *Engine) restoreOne(k Kept, from *handover.Shelf) {
 	if e.closed.Load() {
 		return
 	}
-	for _, an := range e.handover.Answers(k.Account) {
-		a.repeatAnswer(an, now, &eff)
+	for _, s := range e.handover.Sightings(k.Account) {
+		a.repeatSighting(s, now, &eff)
 	}
 	en := s.accounts.Get(k.Account)
 	if en == nil {
@@ -255,10 +255,10 @@ func (e *Engine) restoreOne(k Kept, from *handover.Shelf) {
 func (e *Engine) ownsSnapshot(k Kept, logged map[string]bool) bool {
 	host := snapshot.Host(k.State)
 	domain := addr.Domain(k.Account)
-	switch owner := cmp.Or(host, domain); {
-	case owner == e.cfg.Host:
+	switch keptFor := cmp.Or(host, domain); {
+	case keptFor == e.cfg.Host:
 		return true
-	case isClaimed(owner):
+	case isClaimed(keptFor):
 		return false
 	case host == "", domain == e.cfg.Host:
 		return true

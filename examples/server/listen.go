@@ -88,7 +88,7 @@ func (s *Server) serveStream(conn net.Conn, space string, serve func(_ *stream, 
 	})
 }
 
-// addStream registers a stream. It returns false if the server is closed.
+// addStream records a stream. It returns false if the server is closed.
 func (s *Server) addStream(stream *stream) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,7 +100,7 @@ func (s *Server) addStream(stream *stream) bool {
 	return true
 }
 
-// removeStream must be called when a stream that addStream has registered ends.
+// removeStream must be called when a stream that addStream has recorded ends.
 func (s *Server) removeStream(stream *stream) {
 	s.mu.Lock()
 	delete(s.streams, stream)

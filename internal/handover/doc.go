@@ -11,7 +11,7 @@
 //	h.Begin()
 //	h.ReadShelves(restore)  // again whenever h calls Owner.TakeOver
 //
-//	for each event:    h.NoteEvent(), and perhaps h.RecordAnswer or h.Hold
+//	for each event:    h.NoteEvent(), and perhaps h.RecordSighting or h.Hold
 //	for each publish:  h.ExpectReply()
 //	for each write:    h.Keep(h.PlaceOf(account), state)
 //
@@ -44,7 +44,7 @@
 //	lease.go     When is the Lease renewed, and what follows from the result?
 //	shelves.go   Which shelves are read, written and given up?
 //	overlap.go   How long does an alert wait for the other process's memory?
-//	answers.go   What have users read before that memory arrives?
+//	sightings.go What have users read before that memory arrives?
 //	courier.go   How does a push service's reply reach the other process?
 //
 // The comments use these words:
@@ -53,7 +53,7 @@
 //	state     the bytes in which an account survives its process
 //	stray     a state on a shelf that the owner holds, other than its home
 //	takeover  the reading of a shelf that another process has left
-//	answer    an event by which a user has read a chat
+//	sighting  an event by which a user has read a chat
 //	reply     a push service's stanza that confirms or refuses a publish
 //
 // Limit: If both processes get messages for a phone, each sends its own alert. A

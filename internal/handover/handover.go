@@ -40,14 +40,14 @@ type Config struct {
 }
 
 // A Handover contains what an Engine needs to overlap with other processes. A
-// is the type of its answers. A Handover is safe for simultaneous use.
+// is the type of its sightings. A Handover is safe for simultaneous use.
 type Handover[A any] struct {
 	cfg Config
 
-	shelves  shelfSet
-	answers  answerLog[A]
-	overlap  overlap
-	renewals schedule
+	shelves   shelfSet
+	sightings sightingLog[A]
+	overlap   overlap
+	renewals  schedule
 
 	hasBegun  atomic.Bool              // a call of Lease.Renew has succeeded
 	isReading atomic.Bool              // Owner.TakeOver runs

@@ -88,7 +88,7 @@ func (h *Handover[A]) renew(limit time.Duration) (Status, error) {
 		h.overlap.extend()
 	}
 	h.overlap.isShared.Store(status.Shared)
-	h.answers.setRecording(status.isInHandover())
+	h.sightings.setRecording(status.isInHandover())
 	return status, nil
 }
 

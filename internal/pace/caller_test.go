@@ -36,7 +36,7 @@ const (
 	forever  = time.Duration(-1)
 )
 
-func newOwner(t *testing.T) *caller {
+func newCaller(t *testing.T) *caller {
 	return &caller{
 		t: t, now: time.Unix(1e9, 0), turn: AnySlot,
 		device: Device{Account: "juliet@example.com", Interval: interval},

@@ -8,7 +8,7 @@ import (
 )
 
 func TestExpiredCallIsMissed(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.call(1)
 	o.call(2)
 	known := func(id uint64) bool { return id == idOf(2) }
@@ -23,14 +23,14 @@ func TestExpiredCallIsMissed(t *testing.T) {
 }
 
 func TestCallExpiresFromItsBeginning(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	began := toInstant(o.now.Add(-time.Second))
 	o.Add("", &Arrival{Class: Urgent, At: toInstant(o.now), CallBegan: began}, nil, o.cfg)
 	expect(t, "Next", o.Next(o.user, Held, o.cfg), o.now.Add(59*time.Second))
 }
 
 func TestMissedCallWaitsLikeMessage(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.user.DoNotDisturb = true
 	o.call(1)
 	o.sendsAfter(0)
@@ -45,7 +45,7 @@ func TestMissedCallWaitsLikeMessage(t *testing.T) {
 
 // A call does not share the long waits of an outage.
 func TestCallIsRetriedSoon(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.failFor(6 * time.Hour)
 	o.end(Transient)
 	o.call(2)
@@ -56,7 +56,7 @@ func TestCallIsRetriedSoon(t *testing.T) {
 
 func TestAlertDoesNotHideEndOfCall(t *testing.T) {
 	for showsOne, want := range map[bool]string{false: "[1 2]", true: "[1]"} {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.showsOne = showsOne
 		o.hangUp(1)
 		o.message(2)
@@ -78,7 +78,7 @@ func TestRingSigns(t *testing.T) {
 		{[]Sign{Connected, OtherReply, NoReply}, nil, MayHaveRung},
 		{[]Sign{OtherReply}, []Sign{Connected, Received}, NotRung},
 	} {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.call(1)
 		o.sendsAfter(0)
 		for _, s := range c.inFlight {

@@ -6,14 +6,14 @@ import (
 )
 
 func TestInherit(t *testing.T) {
-	old := newOwner(t)
+	old := newCaller(t)
 	old.failFor(0)
 	old.session = "bound"
 	old.message(2)
 	old.session = "ended"
 	old.message(3)
 
-	o := newOwner(t)
+	o := newCaller(t)
 	o.Inherit(&old.testPacer, "bound", o.cfg)
 	old.holds("[]", "[1]")
 	o.holds("[2 3]", "[]")
@@ -23,7 +23,7 @@ func TestInherit(t *testing.T) {
 	expect(t, "Try", o.Publish(o.now).Try, 1)
 
 	// A successor keeps its own stanzas, and the shorter delay.
-	next := newOwner(t)
+	next := newCaller(t)
 	next.delay = time.Hour
 	next.message(4)
 	o.end(Lost)
@@ -33,10 +33,10 @@ func TestInherit(t *testing.T) {
 }
 
 func TestOrphan(t *testing.T) {
-	old := newOwner(t)
+	old := newCaller(t)
 	old.failFor(time.Hour)
 	old.message(2)
-	o := newOwner(t)
+	o := newCaller(t)
 	o.now = old.now
 	o.testPacer = old.Orphan()
 	old.WithdrawAll(disabled)
@@ -48,7 +48,7 @@ func TestOrphan(t *testing.T) {
 
 // A new request outdates only the publish in flight.
 func TestRecordRenewal(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.message(1)
 	o.RecordRenewal()
 	o.send()
@@ -66,7 +66,7 @@ func TestRecordRenewal(t *testing.T) {
 }
 
 func TestAwaitEarlierPublish(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.AwaitEarlierPublish()
 	o.message(1)
 	step, _ := o.Poll(o.now.Add(time.Hour), o.user, o.turn)

@@ -47,7 +47,7 @@ func TestText(t *testing.T) {
 			func(o *caller) { o.cfg.ShowsSender = false; o.message(2) }, Text{Body: "body 2"},
 		},
 	} {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.message(1)
 		c.event(o)
 		o.sendsAfter(0)
@@ -56,7 +56,7 @@ func TestText(t *testing.T) {
 }
 
 func TestParts(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	for n := 1; n <= MaxContents+2; n++ {
 		o.sleep(1)
 		o.session = []string{"a", "b"}[n%2]
@@ -81,7 +81,7 @@ func TestParts(t *testing.T) {
 }
 
 func TestChangeSettingsCutsTexts(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.failFor(0)
 	o.message(2)
 	private := *o.cfg
@@ -98,7 +98,7 @@ func TestChangeSettingsCutsTexts(t *testing.T) {
 
 // A stanza that loses its content still counts.
 func TestEditContents(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.message(1)
 	o.send()
 	o.message(2)

@@ -10,7 +10,7 @@ import (
 
 // TestWorkedExample follows the example in the package's comment.
 func TestWorkedExample(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.device.Interval = 0
 	o.message(1)
 	o.holds("[1]", "[]")
@@ -31,7 +31,7 @@ func TestWorkedExample(t *testing.T) {
 }
 
 func TestShortestDelayWins(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	for n, seconds := range []time.Duration{5, 2, 9} {
 		o.delay = seconds * time.Second
 		o.message(n + 1)
@@ -45,7 +45,7 @@ func TestShortestDelayWins(t *testing.T) {
 }
 
 func TestWakeUpsAreRationed(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.device.Interval = 0
 	for _, wait := range []time.Duration{0, FpushInterval} {
 		o.add(0, Arrival{Kind: CountUpdate})
@@ -61,7 +61,7 @@ func TestTurns(t *testing.T) {
 	for turn, want := range map[Turn][2]Step{
 		Held: {Wait, Wait}, NoSlot: {Wait, Wait}, CallSlot: {Wait, Queue}, AnySlot: {Queue, Queue},
 	} {
-		o := newOwner(t)
+		o := newCaller(t)
 		var got [2]Step
 		o.message(1)
 		got[0], _ = o.Poll(o.now, o.user, turn)
@@ -85,7 +85,7 @@ func TestOvertake(t *testing.T) {
 		"marker after marker":   {(*caller).marker, (*caller).marker, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := newOwner(t)
+			o := newCaller(t)
 			c.first(o, 1)
 			o.sendsAfter(0)
 			c.second(o, 2)
@@ -101,7 +101,7 @@ func TestOvertake(t *testing.T) {
 }
 
 func TestLanes(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	isIn := func(what string, want sendqueue.Lane) {
 		t.Helper()
 		expect(t, "the lane of "+what, o.Ticket(o.now).Lane, want)
@@ -127,7 +127,7 @@ func TestLanes(t *testing.T) {
 
 // A device that waits in a crowd can leave it for another sender.
 func TestNewSenderQueuesAgain(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	for n, c := range []struct {
 		senders sendqueue.Senders
 		want    Step

@@ -7,7 +7,7 @@ import (
 	"github.com/xmpp-push/push/wishes"
 )
 
-// This file contains what the owner tells a Pacer about the world.
+// This file contains what the caller tells a Pacer about the world.
 
 // A Class says what a stanza does on the device. A notification has the highest
 // class of its stanzas.
@@ -20,7 +20,7 @@ const (
 	Urgent                 // a call; when it expires, it becomes an alert
 )
 
-// A Reason is the owner's code for why a stanza is not sent. A Pacer only keeps
+// A Reason is the caller's code for why a stanza is not sent. A Pacer only keeps
 // it until the stanza leaves. Zero is no reason.
 type Reason uint8
 
@@ -76,7 +76,7 @@ type User struct {
 	// Push2 has the grace periods that her client has chosen with Push 2.0, or
 	// is nil.
 	Push2 *wishes.Push2
-	// HeldUntil is how long the owner waits to learn whether another process has
+	// HeldUntil is how long the caller waits to learn whether another process has
 	// alerted her of the waiting stanzas, or zero. Even a call waits for that.
 	HeldUntil unixtime.Instant
 }

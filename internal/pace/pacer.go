@@ -74,7 +74,7 @@ const (
 	// InFlight means that a publish was sent and has no reply yet.
 	InFlight
 	// overtaken means the same as InFlight. In addition, Poll has asked the
-	// owner to stop waiting for the reply, because a more urgent notification
+	// caller to stop waiting for the reply, because a more urgent notification
 	// is waiting.
 	overtaken
 )

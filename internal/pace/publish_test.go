@@ -31,7 +31,7 @@ func TestOutcomes(t *testing.T) {
 		ServiceBlock: {true, 20 * time.Minute, 30 * time.Minute},
 	} {
 		t.Run(fmt.Sprint(outcome), func(t *testing.T) {
-			o := newOwner(t)
+			o := newCaller(t)
 			o.cfg.RetryMin = retry
 			o.cfg.RetryMax = retry
 			o.message(1)
@@ -53,7 +53,7 @@ func TestOutcomes(t *testing.T) {
 }
 
 func TestWaitsDoubleUpToRetryMax(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.device.Interval = 0
 	o.cfg.SlowsDown = false
 	for n := 1; n <= 2; n++ { // the waits begin anew after a success
@@ -69,7 +69,7 @@ func TestWaitsDoubleUpToRetryMax(t *testing.T) {
 
 func TestDevicesRetryAtDifferentTimes(t *testing.T) {
 	retryAt := func(d Device) time.Time {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.device = d
 		o.failFor(0)
 		return o.end(Transient)
@@ -84,7 +84,7 @@ func TestDevicesRetryAtDifferentTimes(t *testing.T) {
 
 // A wait is a quarter of the outage, but at most an hour.
 func TestLongOutage(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	start := o.now
 	o.failFor(time.Hour)
 	for o.now.Sub(start) < 47*time.Hour {
@@ -100,7 +100,7 @@ func TestOutageEnds(t *testing.T) {
 	for outcome, after := range map[Outcome]time.Duration{
 		Accepted: interval, Disabled: interval, Abandoned: 2 * time.Hour,
 	} {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.failFor(6 * time.Hour)
 		o.end(outcome)
 		o.sleep(after)
@@ -113,7 +113,7 @@ func TestOutageEnds(t *testing.T) {
 
 // TestRecentAlert follows the example in the comment of limitRetryWait.
 func TestRecentAlert(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.failFor(6 * time.Hour)
 	o.end(Transient)
 	o.sleep(10 * time.Minute)
@@ -127,7 +127,7 @@ func TestRecentAlert(t *testing.T) {
 
 func TestRecentAlertKeepsWait(t *testing.T) {
 	// Each try may have rung.
-	o := newOwner(t)
+	o := newCaller(t)
 	o.failFor(6 * time.Hour)
 	o.message(2)
 	o.end(Transient)
@@ -135,7 +135,7 @@ func TestRecentAlertKeepsWait(t *testing.T) {
 	o.reply(Reply{Outcome: Transient, MayHaveRung: true})
 	o.sendsWithin(30 * time.Minute)
 
-	o = newOwner(t)
+	o = newCaller(t)
 	o.device.IsNearlyDisabled = true
 	o.failFor(6 * time.Hour)
 	o.end(Blamed)
@@ -143,7 +143,7 @@ func TestRecentAlertKeepsWait(t *testing.T) {
 	o.sendsWithin(time.Hour)
 
 	// No retry has shown whether the error has begun a service block.
-	o = newOwner(t)
+	o = newCaller(t)
 	o.device.UsesFpush = true
 	o.failFor(6 * time.Hour)
 	o.end(Blamed)
@@ -158,7 +158,7 @@ func TestServiceBlock(t *testing.T) {
 		4 * time.Minute: 10 * time.Minute,
 		5 * time.Minute: 20 * time.Minute,
 	} {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.failFor(0)
 		expect(t, "MayBeBlocked", o.Publish(o.now).MayBeBlocked, false)
 		o.end(Transient)
@@ -182,13 +182,13 @@ func TestHostDelay(t *testing.T) {
 		"read":            {func(o *caller) { delay(o); o.Withdraw(is(1), read); o.message(2) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := newOwner(t)
+			o := newCaller(t)
 			o.failFor(0)
 			c.steps(o)
 			o.sendsAfter(c.want)
 		})
 	}
-	o := newOwner(t)
+	o := newCaller(t)
 	o.call(1)
 	o.sendsAfter(0)
 	o.reply(Reply{Outcome: Postponed, NotBefore: o.now.Add(5 * time.Second)})

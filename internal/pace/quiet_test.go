@@ -10,10 +10,10 @@ import (
 
 const grace = 10 * time.Minute
 
-// newQuietOwner returns a caller whose user is active on another device, so
+// newQuietCaller returns a caller whose user is active on another device, so
 // that message 1 waits.
-func newQuietOwner(t *testing.T) *caller {
-	o := newOwner(t)
+func newQuietCaller(t *testing.T) *caller {
+	o := newCaller(t)
 	o.grace = grace
 	o.user.LastActive = toSeconds(o.now)
 	expect(t, "Schedule", o.add(1, Arrival{Class: Important}), waitfor.Grace)
@@ -39,7 +39,7 @@ func TestQuietTime(t *testing.T) {
 		"awaited stanza":   {func(o *caller) { o.add(2, Arrival{IgnoresQuiet: true}) }, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := newQuietOwner(t)
+			o := newQuietCaller(t)
 			c.event(o)
 			o.sendsAfter(c.want)
 		})
@@ -47,7 +47,7 @@ func TestQuietTime(t *testing.T) {
 }
 
 func TestWaiverIsForOneNotification(t *testing.T) {
-	o := newQuietOwner(t)
+	o := newQuietCaller(t)
 	o.Flush(o.now, FlushOptions{Quiet: true})
 	o.sendsAfter(0)
 	o.message(2)
@@ -56,7 +56,7 @@ func TestWaiverIsForOneNotification(t *testing.T) {
 }
 
 func TestQuietTimeBeginsInQueue(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.message(1)
 	expect(t, "step", o.await(), Queue)
 	expect(t, "LeaveQueue", o.LeaveQueue(o.now, User{DoNotDisturb: true}), false)
@@ -80,7 +80,7 @@ func TestFetch(t *testing.T) {
 		"new message": {func(o *caller) { o.message(2) }, grace, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := newQuietOwner(t)
+			o := newQuietCaller(t)
 			o.user.IsConnected = true
 			o.BeginFetch(o.now, o.user)
 			c.event(o)
@@ -93,7 +93,7 @@ func TestFetch(t *testing.T) {
 // A call and its end leave the alerts behind, also if they are tried again.
 func TestCallSkipsQuietTime(t *testing.T) {
 	for _, add := range []func(*caller, int){(*caller).call, (*caller).hangUp} {
-		o := newQuietOwner(t)
+		o := newQuietCaller(t)
 		start := o.now
 		add(o, 2)
 		o.sendsAfter(0)

@@ -9,7 +9,7 @@ import (
 
 // A wanted delay makes a notification due later, but a failure does not.
 func TestStatus(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.device.Interval = 0
 	o.delay = 3 * time.Second
 	arrived := o.now
@@ -35,7 +35,7 @@ func TestStatus(t *testing.T) {
 }
 
 func TestStatusOfExpiringAlert(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.user.DoNotDisturb = true
 	o.message(1)
 	st := o.Status(o.user, o.cfg)

@@ -45,7 +45,7 @@ func TestWhatEndsAWait(t *testing.T) {
 			cells{short, same, same, short, same}},
 	}
 	waitAfter := func(outcome Outcome, event func(*caller)) time.Duration {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.failFor(2 * time.Hour) // so that each wait after a failure is long
 		o.end(outcome)
 		event(o)

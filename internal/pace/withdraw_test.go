@@ -26,7 +26,7 @@ func TestWithdraw(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			fill := func() *caller {
-				o := newOwner(t)
+				o := newCaller(t)
 				o.session = "a"
 				o.message(1)
 				o.message(2)
@@ -51,7 +51,7 @@ func TestWithdraw(t *testing.T) {
 }
 
 func TestWithdrawSparesStanzaWithoutID(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.add(0, Arrival{Class: Important, IsUnread: true})
 	o.message(1)
 	o.Withdraw(func(Stanza) bool { return true }, read)
@@ -62,7 +62,7 @@ func TestWithdrawSparesStanzaWithoutID(t *testing.T) {
 // The stanzas of a class expire with the newest one. An older one loses its
 // content when it would have expired alone.
 func TestExpire(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.marker(1)
 	o.message(2)
 	o.sleep(time.Hour)
@@ -91,7 +91,7 @@ func TestUndoWithdrawal(t *testing.T) {
 		{2, resumed, "[]"}, // the publish does not have that stanza
 		{1, read, "[]"},    // it was withdrawn for another reason
 	} {
-		o := newOwner(t)
+		o := newCaller(t)
 		o.session = "phone"
 		o.message(1)
 		o.send()
@@ -103,7 +103,7 @@ func TestUndoWithdrawal(t *testing.T) {
 }
 
 func TestRetryHasRepeatedStanzaOnce(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	o.message(1)
 	o.send()
 	o.add(1, Arrival{Class: Important, Repeat: read})
@@ -114,7 +114,7 @@ func TestRetryHasRepeatedStanzaOnce(t *testing.T) {
 
 // An event has not ended while one of its stanzas is pending.
 func TestEndedEvents(t *testing.T) {
-	o := newOwner(t)
+	o := newCaller(t)
 	for n, event := range []uint64{7, 8, 8} {
 		o.Add("", &Arrival{At: toInstant(o.now), ID: idOf(n + 1), Event: event}, nil, o.cfg)
 	}

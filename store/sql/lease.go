@@ -31,9 +31,9 @@ func (s *Store) Lease(host string) push.Lease {
 	l := &lease{s: s}
 	switch {
 	case s.dialect.name == postgresDialect.name:
-		l.register = newRowRegister(newPostgresLeases(s, host))
+		l.ledger = newRowLedger(newPostgresLeases(s, host))
 	case s.file != "":
-		l.register = newFileRegister(s, host)
+		l.ledger = newFileLedger(s, host)
 	default: // the database is in memory
 		return nil
 	}
@@ -49,7 +49,7 @@ func (s *Store) shelfOwner(shelf int) string {
 }
 
 // filledShelves returns the shelves other than 0 that have rows. They need not
-// be in the register, for example after the restore of a backup.
+// be in the ledger, for example after the restore of a backup.
 func (s *Store) filledShelves(ctx context.Context) (shelves []int, err error) {
 	query := s.fillTables(
 		"SELECT owner FROM {kept} WHERE owner > $1 AND owner < $2 ORDER BY owner LIMIT 1")
@@ -68,9 +68,9 @@ func (s *Store) filledShelves(ctx context.Context) (shelves []int, err error) {
 	}
 }
 
-// A register records who holds the shelves of one Host and Owner. Each lease has
+// A ledger records who holds the shelves of one Host and Owner. Each lease has
 // its own view of it.
-type register interface {
+type ledger interface {
 	// survey extends the hold on the lease's shelves. It returns the state of
 	// each shelf that has or had a holder.
 	survey(ctx context.Context) (map[int]shelfState, error)
@@ -99,7 +99,7 @@ type lease struct {
 	s *Store
 
 	mu         sync.Mutex // guards the fields below, and is held during each call
-	register   register
+	ledger     ledger
 	hasBegun   bool // a call of Renew has succeeded
 	hasEnded   bool
 	seed       string
@@ -152,7 +152,7 @@ func (l *lease) begin(ctx context.Context) (push.LeaseStatus, error) {
 // renew takes the three steps of push.Lease.Renew. It treats the shelves in
 // filled as abandoned if they have no holder.
 func (l *lease) renew(ctx context.Context, filled []int) (status push.LeaseStatus, err error) {
-	states, err := l.register.survey(ctx)
+	states, err := l.ledger.survey(ctx)
 	if err != nil {
 		return status, err
 	}
@@ -181,14 +181,14 @@ func (l *lease) renew(ctx context.Context, filled []int) (status push.LeaseStatu
 	if l.hasBegun && l.storesSeed {
 		l.storeSeed(ctx)
 	}
-	status.Expires = l.register.expires()
+	status.Expires = l.ledger.expires()
 	status.Seed = l.seed
 	return status, nil
 }
 
 // take tries to take a shelf, and returns its new state.
 func (l *lease) take(ctx context.Context, shelf int) (shelfState, error) {
-	ok, err := l.register.take(ctx, shelf)
+	ok, err := l.ledger.take(ctx, shelf)
 	if !ok {
 		return shelfForeign, err
 	}
@@ -202,7 +202,7 @@ func (l *lease) take(ctx context.Context, shelf int) (shelfState, error) {
 func (l *lease) Vacate(ctx context.Context, shelf int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.register.vacate(ctx, shelf)
+	return l.ledger.vacate(ctx, shelf)
 }
 
 // End implements push.Lease. It is also the only sign that a server stops.
@@ -211,7 +211,7 @@ func (l *lease) End(ctx context.Context) error {
 	defer l.mu.Unlock()
 	l.hasEnded = true
 	defer l.s.checkpoints.Finish(ctx)
-	return l.register.end(ctx)
+	return l.ledger.end(ctx)
 }
 
 // readSeed returns the state of the seedRecord.

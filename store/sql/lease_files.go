@@ -26,8 +26,8 @@ import (
 // of another, which then waits for the next start.
 const lookAhead = 4
 
-// fileRegister implements register.
-type fileRegister struct {
+// fileLedger implements ledger.
+type fileLedger struct {
 	stem string // the name of each file, without the shelf's number
 	// held has the locked files by their shelves. A file is nil if it could not
 	// be opened.
@@ -37,23 +37,23 @@ type fileRegister struct {
 	warning sync.Once
 }
 
-func newFileRegister(s *Store, host string) *fileRegister {
+func newFileLedger(s *Store, host string) *fileLedger {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", s.options.Prefix, s.options.Owner, host))
-	return &fileRegister{
+	return &fileLedger{
 		stem:    fmt.Sprintf("%s-lease-%x-", s.file, sum[:6]),
 		held:    make(map[int]*os.File),
 		watched: make(map[int]bool),
 	}
 }
 
-func (r *fileRegister) name(shelf int) string { return fmt.Sprint(r.stem, shelf) }
+func (r *fileLedger) name(shelf int) string { return fmt.Sprint(r.stem, shelf) }
 
-func (r *fileRegister) expires() bool { return false }
+func (r *fileLedger) expires() bool { return false }
 
 // survey reports all other shelves as abandoned, because only take can tell
 // whether a file is locked. A watched shelf counts even if its file is gone,
 // because its holder may not have seen this lease.
-func (r *fileRegister) survey(context.Context) (map[int]shelfState, error) {
+func (r *fileLedger) survey(context.Context) (map[int]shelfState, error) {
 	states := make(map[int]shelfState)
 	highest := 0
 	for n := range r.watched {
@@ -80,7 +80,7 @@ func fileExists(name string) bool {
 
 // take counts a shelf as taken if its file cannot be opened, so that the stored
 // notifications are sent.
-func (r *fileRegister) take(_ context.Context, shelf int) (ok bool, err error) {
+func (r *fileLedger) take(_ context.Context, shelf int) (ok bool, err error) {
 	f, err := lockFile(r.name(shelf))
 	if errors.Is(err, errFileLocked) {
 		r.watched[shelf] = true
@@ -134,7 +134,7 @@ func isRemoved(f *os.File) bool {
 // vacate removes the file before it unlocks it, or it could remove the file of
 // the next holder. Windows refuses that, so there the order is reversed, and it
 // refuses to remove a file that the next holder has opened.
-func (r *fileRegister) vacate(_ context.Context, shelf int) error {
+func (r *fileLedger) vacate(_ context.Context, shelf int) error {
 	f := r.held[shelf]
 	delete(r.held, shelf)
 	if f == nil {
@@ -150,7 +150,7 @@ func (r *fileRegister) vacate(_ context.Context, shelf int) error {
 
 // end leaves the files only if another process may be running. A process that
 // starts later finds the shelves by their rows.
-func (r *fileRegister) end(ctx context.Context) error {
+func (r *fileLedger) end(ctx context.Context) error {
 	states, _ := r.survey(ctx)
 	isAlone := len(states) == len(r.held)
 	for n, f := range r.held {

@@ -32,8 +32,8 @@ const (
 	firstTakeWait = time.Second
 )
 
-// rowRegister implements register.
-type rowRegister struct {
+// rowLedger implements ledger.
+type rowLedger struct {
 	table leaseTable
 	token string
 	rows  map[int]leaseRow // the result of the latest survey
@@ -45,8 +45,8 @@ type rowRegister struct {
 	steadySince time.Time
 }
 
-func newRowRegister(table leaseTable) *rowRegister {
-	r := &rowRegister{table: table, token: rand.Text(), taken: make(map[int]leaseRow)}
+func newRowLedger(table leaseTable) *rowLedger {
+	r := &rowLedger{table: table, token: rand.Text(), taken: make(map[int]leaseRow)}
 	openTokens.Store(r.token, true)
 	return r
 }
@@ -54,9 +54,9 @@ func newRowRegister(table leaseTable) *rowRegister {
 // openTokens contains the tokens of this process's leases that have not ended.
 var openTokens sync.Map
 
-func (r *rowRegister) expires() bool { return true }
+func (r *rowLedger) expires() bool { return true }
 
-func (r *rowRegister) survey(ctx context.Context) (map[int]shelfState, error) {
+func (r *rowLedger) survey(ctx context.Context) (map[int]shelfState, error) {
 	r.isStarting = len(r.taken) == 0 && (r.isStarting || r.rows == nil)
 	states, err := r.renewAndJudge(ctx)
 	if err != nil {
@@ -68,7 +68,7 @@ func (r *rowRegister) survey(ctx context.Context) (map[int]shelfState, error) {
 }
 
 // renewAndJudge does the work of survey.
-func (r *rowRegister) renewAndJudge(ctx context.Context) (map[int]shelfState, error) {
+func (r *rowLedger) renewAndJudge(ctx context.Context) (map[int]shelfState, error) {
 	rows, err := r.table.read(ctx)
 	if err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func (r *rowRegister) renewAndJudge(ctx context.Context) (map[int]shelfState, er
 
 // extend renews the heartbeat of a taken shelf. It returns false if another
 // lease has taken the shelf since.
-func (r *rowRegister) extend(ctx context.Context, shelf int) (ok bool, err error) {
+func (r *rowLedger) extend(ctx context.Context, shelf int) (ok bool, err error) {
 	row, exists := r.rows[shelf]
 	before := r.taken[shelf]
 	isUnwritten := row.token == before.token && bytes.Equal(row.state, before.state)
@@ -115,7 +115,7 @@ func (r *rowRegister) extend(ctx context.Context, shelf int) (ok bool, err error
 }
 
 // isAlive reports whether the holder of a row may be alive.
-func (r *rowRegister) isAlive(row leaseRow) bool {
+func (r *rowLedger) isAlive(row leaseRow) bool {
 	age, by := row.heartbeat()
 	_, isOpen := openTokens.Load(row.token)
 	hasEnded := row.token == "" || by == thisProcess() && !isOpen
@@ -135,7 +135,7 @@ func (r *rowRegister) isAlive(row leaseRow) bool {
 // take counts a shelf as taken at the start even if the write fails, so that a
 // read-only or locked table holds up no notification. The next survey repeats
 // the write.
-func (r *rowRegister) take(ctx context.Context, shelf int) (ok bool, err error) {
+func (r *rowLedger) take(ctx context.Context, shelf int) (ok bool, err error) {
 	if r.isStarting {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, firstTakeWait)
@@ -152,7 +152,7 @@ func (r *rowRegister) take(ctx context.Context, shelf int) (ok bool, err error) 
 	return true, nil
 }
 
-func (r *rowRegister) vacate(ctx context.Context, shelf int) error {
+func (r *rowLedger) vacate(ctx context.Context, shelf int) error {
 	if err := r.table.remove(ctx, shelf, r.token); err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (r *rowRegister) vacate(ctx context.Context, shelf int) error {
 	return nil
 }
 
-func (r *rowRegister) end(ctx context.Context) error {
+func (r *rowLedger) end(ctx context.Context) error {
 	openTokens.Delete(r.token)
 	return r.table.abandon(ctx, r.token)
 }

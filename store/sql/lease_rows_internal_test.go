@@ -92,7 +92,7 @@ func tellLeases(t *testing.T, story func(s leaseStory)) {
 // start returns a lease that must get the given shelves.
 func (s leaseStory) start(want ...int) *lease {
 	s.Helper()
-	l := &lease{s: new(Store), register: newRowRegister(s.memoryLeases)}
+	l := &lease{s: new(Store), ledger: newRowLedger(s.memoryLeases)}
 	s.renew(l, want...)
 	return l
 }
