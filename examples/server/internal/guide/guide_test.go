@@ -39,8 +39,8 @@ func TestServerHasCodeOfPage(t *testing.T) {
 		return strings.Join(strings.Fields(string(text)), " ")
 	}
 	blocks := regexp.MustCompile("```go (.*?) ```").FindAllStringSubmatch(words("../../../../docs/cluster.md"), -1)
-	require.NotEmpty(t, blocks)
-	for _, block := range blocks {
+	require.Greater(t, len(blocks), 1)
+	for _, block := range blocks[1:] { // TestCluster of examples/embed runs the first
 		assert.Contains(t, words("server_test.go"), block[1])
 	}
 }
