@@ -257,6 +257,11 @@ func TestCacheWithoutEngineFollowsTheLog(t *testing.T) {
 		d.insertPhones(t, 2, 2)
 		assert.Equal(t, []int{0, 1, 1}, list())
 		assert.Equal(t, queries+2, s.Stats().Queries)
+
+		d.exec(t, "DELETE FROM "+d.table())
+		time.Sleep(2 * time.Second)
+		outdated, _ := s.Cached(account(1))
+		assert.Empty(t, outdated)
 	})
 }
 
