@@ -15,8 +15,9 @@ import (
 	"github.com/xmpp-push/push/store/sql"
 )
 
-// This file measures what it costs to notice changes. It also builds at commits
-// without push.Feed. The results are in docs/figures.md.
+// This file measures what it costs to notice changes. It also builds at d25e96ae,
+// which has no push.Feed. The figures are from a busy machine, so their times
+// only show proportions.
 
 // numberedMessage returns a message whose ID and sender depend on n.
 func numberedMessage(account string, n int64) push.Offline {
@@ -28,6 +29,12 @@ func numberedMessage(account string, n int64) push.Offline {
 
 // BenchmarkAlertsToACrowd writes to 10,000 accounts that are in memory, and
 // waits for their alerts. Before each round, nothing happens for four seconds.
+//
+//	-benchtime 2x         reads  allocations  time
+//	SQLite                    0      160,000  2.5 s
+//	  at d25e96ae         7,310      502,000  6.7 s
+//	PostgreSQL                0      161,000  2.3 s
+//	  at d25e96ae         4,610      445,000  4.0 s
 func BenchmarkAlertsToACrowd(b *testing.B) {
 	const n = 10_000
 	withPhones(b, n, func(b *testing.B, d database) {
@@ -64,7 +71,9 @@ func BenchmarkAlertsToACrowd(b *testing.B) {
 }
 
 // BenchmarkLoginsWithNewSecrets is like BenchmarkLogins, but each login changes
-// the registration.
+// the registration, and so runs a trigger. With SQLite, that takes half as much
+// processor time again as at d25e96ae. With PostgreSQL, the time is the same.
+// BenchmarkLogins takes 1% more allocations, and up to 8% more processor time.
 func BenchmarkLoginsWithNewSecrets(b *testing.B) {
 	const n = 10_000
 	withPhones(b, n, func(b *testing.B, d database) {
@@ -89,7 +98,9 @@ func BenchmarkLoginsWithNewSecrets(b *testing.B) {
 	})
 }
 
-// BenchmarkErase erases accounts while others have stored notifications.
+// BenchmarkErase erases accounts while others have stored notifications. With
+// SQLite, ten times as many of them take 1.3 times as long, and 14 times as long
+// at d25e96ae.
 func BenchmarkErase(b *testing.B) {
 	for _, stored := range []int{3000, 30_000} {
 		b.Run(fmt.Sprint("stored=", stored), func(b *testing.B) {

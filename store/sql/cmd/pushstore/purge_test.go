@@ -250,9 +250,9 @@ func TestPassingErrorsAreNoFullDisk(t *testing.T) {
 	assert.Empty(t, left)
 }
 
-// TestFailedCommandAnnounces lets commands fail at a row of their second page.
-// The servers must hear of the first page, even after an interrupt.
-func TestFailedCommandAnnounces(t *testing.T) {
+// TestFailedCommandIsLogged lets commands fail at a row of their second page.
+// The servers must learn of the first page, even after an interrupt.
+func TestFailedCommandIsLogged(t *testing.T) {
 	const service = "push.example.net"
 	s := use(t, "push.db")
 	var devices []push.Registration
@@ -267,8 +267,8 @@ func TestFailedCommandAnnounces(t *testing.T) {
 	db, _, err := open("push.db", false)
 	require.NoError(t, err)
 	defer db.Close()
-	// announces runs a command while the statement fails for the last device.
-	announces := func(statement, row string, args ...string) bool {
+	// isLogged runs a command while the statement fails for the last device.
+	isLogged := func(statement, row string, args ...string) bool {
 		_, err := db.Exec(fmt.Sprintf(`DROP TRIGGER IF EXISTS fault;
 			CREATE TRIGGER fault BEFORE %s ON push_registrations WHEN %s.node = 'n500'
 			BEGIN SELECT RAISE(ABORT, 'fault'); END`, statement, row))
@@ -284,11 +284,11 @@ func TestFailedCommandAnnounces(t *testing.T) {
 		return len(changes) > 0
 	}
 	undo := undoFile(t, must(t, "purge", "-service", service))
-	assert.True(t, announces("INSERT", "new", "restore", undo), "restore")
+	assert.True(t, isLogged("INSERT", "new", "restore", undo), "restore")
 	_, err = db.Exec("DROP TRIGGER fault")
 	require.NoError(t, err)
 	must(t, "restore", undo)
-	assert.True(t, announces("UPDATE", "new", "revive", "-service", service), "revive")
-	assert.True(t, announces("DELETE", "old", "purge", "-service", service), "purge")
-	assert.False(t, announces("DELETE", "old", "purge", "-service", service), "no change")
+	assert.True(t, isLogged("UPDATE", "new", "revive", "-service", service), "revive")
+	assert.True(t, isLogged("DELETE", "old", "purge", "-service", service), "purge")
+	assert.False(t, isLogged("DELETE", "old", "purge", "-service", service), "no change")
 }
