@@ -63,6 +63,9 @@ const (
 	// serve all partitions. With a higher limit, appends would time out on a
 	// busy machine and have to be repeated.
 	maxInFlight = 64
+	// maxInFlightToOneCopy replaces maxInFlight if the log has a single copy.
+	// NATS then syncs each append by itself, so few large appends are faster.
+	maxInFlightToOneCopy = 12
 )
 
 func (d *appender) init(n *Node) {
@@ -86,7 +89,11 @@ func (d *appender) add(f func() *appendRequest) {
 
 // sendDue sends the next group if it is due. d.mu must be held.
 func (d *appender) sendDue() {
-	n := min(len(d.queue), maxInFlight-d.inFlight)
+	limit := maxInFlight
+	if d.n.replicas == 1 {
+		limit = maxInFlightToOneCopy
+	}
+	n := min(len(d.queue), limit-d.inFlight)
 	if n <= 0 {
 		return
 	}
