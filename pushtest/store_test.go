@@ -80,6 +80,9 @@ var faults = map[string]string{
 	"Holders ignores the service":                         "the optional method Holders finds the accounts of a key",
 	"Holders ignores case":                                "the optional method Holders finds the accounts of a key",
 	"Holders omits disabled registrations":                "the optional method Holders finds the accounts of a key",
+	"FindNodes minds case":                                "the optional NodeFinder finds nodes by their ends",
+	"FindNodes ignores the limit":                         "the optional NodeFinder finds nodes by their ends",
+	"FindNodes lets no ends overlap":                      "the optional NodeFinder finds nodes by their ends",
 	"Cached is outdated":                                  "enable stores the registration whole",
 	"Update is not atomic":                                "simultaneous updates add up",
 	"Enable is not atomic":                                "simultaneous enables keep the limit and lose none",
@@ -134,7 +137,7 @@ func TestStoreNamesFaults(t *testing.T) {
 	}
 }
 
-// delegating inherits a method Holders that knows nothing of its registrations.
+// delegating inherits methods that know nothing of its registrations.
 type delegating struct {
 	push.Store
 	unused
@@ -144,7 +147,11 @@ type unused struct{}
 
 func (unused) Holders(context.Context, push.Key) ([]string, error) { return nil, nil }
 
-func TestStoreSkipsInheritedHolders(t *testing.T) {
+func (unused) FindNodes(context.Context, string, string, int) ([]push.Registration, error) {
+	return nil, nil
+}
+
+func TestStoreSkipsInheritedMethods(t *testing.T) {
 	pushtest.Store(t, func(*testing.T) push.Store {
 		return delegating{Store: push.NewMemoryStore()}
 	})
@@ -212,6 +219,31 @@ func (s *faulty) List(_ context.Context, account string) ([]push.Registration, e
 
 func (s *faulty) Cached(string) ([]push.Registration, bool) {
 	return nil, s.is("Cached is outdated")
+}
+
+func (s *faulty) FindNodes(_ context.Context, prefix, suffix string,
+	limit int) (found []push.Registration, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fold := strings.ToLower
+	if s.is("FindNodes minds case") {
+		fold = strings.Clone
+	}
+	for _, rs := range s.accounts {
+		for _, r := range rs {
+			if s.is("FindNodes lets no ends overlap") && len(r.Node) < len(prefix+suffix) {
+				continue
+			}
+			node := fold(r.Node)
+			if strings.HasPrefix(node, fold(prefix)) && strings.HasSuffix(node, fold(suffix)) {
+				found = append(found, r)
+			}
+		}
+	}
+	if s.is("FindNodes ignores the limit") {
+		return found, nil
+	}
+	return found[:min(len(found), limit)], nil
 }
 
 func (s *faulty) Holders(_ context.Context, k push.Key) (accounts []string, err error) {
