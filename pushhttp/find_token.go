@@ -39,6 +39,8 @@ type holdersPage struct {
 	Holders []link `json:"holders"`
 	// Unsearched says where the token could not be searched.
 	Unsearched string `json:"not_searched,omitempty"`
+
+	node string // one that was found, or its pseudonym if that was searched for
 }
 
 // findHolders searches the history and the Store for the token v.Asked. Each
@@ -47,9 +49,13 @@ func (p *Handler) findHolders(ctx context.Context, v *holdersPage, at time.Time)
 	pattern := token.Parse(v.Asked)
 	found := make(map[string]push.Key)
 	add := func(account string, k push.Key) {
-		isPseudonym := p.cfg.Pseudonyms && pattern.Matches(p.shown().key(k).Node)
-		if _, known := found[account]; !known && (isPseudonym || pattern.Matches(k.Node)) {
+		node := k.Node
+		if !pattern.Matches(node) {
+			node = p.shown().key(k).Node
+		}
+		if _, known := found[account]; !known && pattern.Matches(node) {
 			found[account] = k
+			v.node = node
 		}
 	}
 	var rs []push.Registration
@@ -81,11 +87,11 @@ func (p *Handler) findHolders(ctx context.Context, v *holdersPage, at time.Time)
 
 // showHolders leads to the only account of a token, or else lists the accounts.
 func (p *Handler) showHolders(w http.ResponseWriter, r *http.Request, v holdersPage, at time.Time) {
-	switch hidden := token.Hide(v.Asked); {
+	switch short := token.Short(v.node); {
 	case len(v.Holders) == 1 && v.Unsearched == "":
 		p.redirect(w, v.Holders[0].To)
-	case hidden != v.Asked:
-		p.redirect(w, pageURL("find", "q", hidden, "at", formText(at)))
+	case v.Asked != short && v.Asked != token.Hide(v.Asked):
+		p.redirect(w, pageURL("find", "q", short, "at", formText(at)))
 	default:
 		v.Live = false // each update would read the whole database
 		p.render(w, r, http.StatusOK, "holders", &v)

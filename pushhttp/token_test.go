@@ -91,6 +91,29 @@ func TestTokenLeadsToItsAccounts(t *testing.T) {
 	})
 }
 
+// A node can look like a token with a label, or with its service in front.
+func TestNodeIsFoundAsItIs(t *testing.T) {
+	for _, node := range []string{
+		"https://up.example/UP?token=" + appleToken, "org.example.app/" + appleToken, "token:a1",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			store := push.NewMemoryStore()
+			s := startOn(t, store, failWith(nil))
+			defer s.stop()
+			key := push.Key{Service: appServer, Node: node}
+			s.enable(juliet, key)
+			address, _ := s.lookUp(node)
+			assert.Contains(t, address, url.QueryEscape(juliet), node)
+
+			stored := push.Registration{Account: "nurse@example.com", Key: key}
+			_, err := store.Enable(t.Context(), stored, 0)
+			require.NoError(t, err)
+			_, text := s.lookUp(node)
+			assert.Contains(t, text, "2 users", node)
+		})
+	}
+}
+
 // brokenFinder is a Store that cannot finish a search.
 type brokenFinder struct{ push.Store }
 

@@ -26,13 +26,15 @@ type Pattern struct {
 	// Prefix and Suffix are the ends of each such node; see HasEnds.
 	Prefix, Suffix string
 
-	text string // the token, without what surrounded it
+	text  string // the token, without what surrounded it
+	whole string // all that was pasted, because a node can look like a label
 }
 
 // Parse returns the Pattern for a text. The token in it can be whole, or have
 // an ellipsis or three dots in place of a part.
 func Parse(text string) Pattern {
-	text = ellipses.Replace(strings.TrimSpace(text))
+	whole := strings.TrimSpace(text)
+	text = ellipses.Replace(whole)
 	if m := groups.FindStringSubmatch(text); m != nil {
 		text = strings.ReplaceAll(m[1], " ", "")
 	} else if m := labelled.FindStringSubmatch(text); m != nil {
@@ -42,7 +44,11 @@ func Parse(text string) Pattern {
 	}
 	text = strings.Trim(text, "<>()\"'`“”,;.")
 	parts := strings.Split(text, ellipsis)
-	return Pattern{Prefix: parts[0], Suffix: parts[len(parts)-1], text: text}
+	p := Pattern{Prefix: parts[0], Suffix: parts[len(parts)-1], text: text, whole: whole}
+	if len(parts) == 1 && text != whole {
+		p.Prefix = "" // what stood before the token can belong to the node
+	}
+	return p
 }
 
 // Matches reports whether p means a node, which can be whole or masked.
@@ -50,7 +56,7 @@ func (p Pattern) Matches(node string) bool {
 	switch {
 	case p.text == "":
 		return false
-	case strings.EqualFold(node, p.text), Matches(node, p.text):
+	case strings.EqualFold(node, p.text), Matches(node, p.text), Matches(node, p.whole):
 		return true
 	case !strings.Contains(p.text, ellipsis), isMasked([]rune(p.text)):
 		return false
