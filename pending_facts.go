@@ -2,7 +2,6 @@ package push
 
 import (
 	"math"
-	"slices"
 
 	"github.com/xmpp-push/push/internal/enable"
 	"github.com/xmpp-push/push/internal/message"
@@ -36,7 +35,7 @@ func (a *accountState) deviceOf(r *registration) pace.Device {
 // userOf returns what the user's sessions mean for the notification of r.
 func (a *accountState) userOf(r *registration) pace.User {
 	u := pace.User{
-		DoNotDisturb: a.mustNotDisturb(r),
+		DoNotDisturb: a.quietingSession(r) != nil,
 		IsConnected:  a.isConnected(r),
 		LastActive:   a.lastActiveElsewhere(r),
 		MaxGrace:     a.policy.Grace,
@@ -50,22 +49,25 @@ func (a *accountState) userOf(r *registration) pace.User {
 	return u
 }
 
-// mustNotDisturb reports whether a presence dnd delays the notifications of r.
-// It does not if the client has asked for notifications while the user is away.
-// Siskin's switch for that option reads "When in Away/XA/DND state" (siskin-im
-// issue 11).
-func (a *accountState) mustNotDisturb(r *registration) bool {
+// quietingSession returns a session whose presence dnd delays the notifications
+// of r, or nil. There is none if the client has asked for notifications while
+// the user is away. Siskin's switch for that option reads "When in Away/XA/DND
+// state" (siskin-im issue 11).
+func (a *accountState) quietingSession(r *registration) *session {
 	if a.policy.IgnoreDoNotDisturb || wantsAway(r.Wishes) {
-		return false
+		return nil
 	}
-	return slices.ContainsFunc(a.sessions, func(s *session) bool {
+	for _, s := range a.sessions {
 		if !s.dnd {
-			return false
+			continue
 		}
 		speaksForDevice := s.bound == r && !enable.IgnoresDND(r.Service)
 		isOtherClient := !s.hibernated() && !s.claims(r.Key)
-		return speaksForDevice || a.policy.DoNotDisturbAllDevices && isOtherClient
-	})
+		if speaksForDevice || a.policy.DoNotDisturbAllDevices && isOtherClient {
+			return s
+		}
+	}
+	return nil
 }
 
 // lastActiveElsewhere returns when the user was last active on a connected
