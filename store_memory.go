@@ -218,6 +218,9 @@ func (s *MemoryStore) Revive(_ context.Context, r Revival) (accounts []string, e
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for account, rs := range s.accounts.All() {
+		if r.Account != "" && r.Account != account {
+			continue
+		}
 		found := false
 		for i := range rs {
 			if r.Chooses(rs[i].Key, rs[i].Health) {

@@ -232,7 +232,7 @@ func TestPageOfDisabledDeviceNamesNextTry(t *testing.T) {
 func (s *scene) press(page, action string) (next string) {
 	s.t.Helper()
 	form := regexp.MustCompile(`(?s)action="` + action + `">.*?</form>`).FindString(page)
-	values := url.Values{}
+	values := url.Values{"since": {"0s"}} // chosen from a list on a service's page
 	input := regexp.MustCompile(`name="(\w+)" value="([^"]*)"`)
 	for _, m := range input.FindAllStringSubmatch(form, -1) {
 		values.Set(m[1], m[2])
@@ -243,16 +243,17 @@ func (s *scene) press(page, action string) (next string) {
 	return w.Header().Get("Location")
 }
 
-// The account may have left memory when the operator comes.
+// The account may have left memory when the operator comes. The nurse's phone is
+// really lost, and has got the same error after Juliet's.
 func TestEnableAgainOnUsersPage(t *testing.T) {
 	for _, pause := range []time.Duration{0, 3 * aDay} {
 		onStage(t, push.Config{}, func(s *stage) {
 			s.replies.set(phone.Node, errLost)
-			s.enable("nurse@example.com", phone)
-			s.storeOffline("n", "nurse@example.com", time.Minute)
 			s.login("phone", phone.Node).Close()
 			s.write()
 			s.write()
+			s.enable("nurse@example.com", phone)
+			s.storeOffline("n", "nurse@example.com", time.Minute)
 			s.replies.set(phone.Node, nil)
 			time.Sleep(pause)
 			s.shows(userPage, "after its next login")
@@ -262,12 +263,28 @@ func TestEnableAgainOnUsersPage(t *testing.T) {
 			s.shows(s.press(page, "revive"), "1 user", "Notifications are on for 1 device")
 			s.shows(s.press(page, "revive"), "No disabled device matched")
 			s.shows("", "1 device is disabled")
-			s.shows(servicesPage, "not been tried since")
+			s.lacks(servicesPage, "not been tried since") // it still has a disabled device
+			s.shows(s.press(s.get(servicesPage).Body.String(), "revive"), "not been tried since")
 			s.shows(s.write(), "accepted")
 			s.lacks(servicesPage, "not been tried since")
 			assertReplays(s.t, s.get("trace?jid="+juliet).Body.String())
 		})
 	}
+}
+
+// A form with a pseudonym from before a restart must not stand for all users.
+func TestEnableAgainForPseudonym(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", phone.Node).Close()
+		s.replies.set(phone.Node, errLost)
+		s.write()
+		hiding := s.with(Config{History: s.History, Pseudonyms: true})
+		form := url.Values{"jid": {pseudonymPrefix + "0"}, "service": {appServer}, "since": {"0s"}}
+		assert.Equal(s.t, http.StatusBadRequest, hiding.post("revive", form).Code)
+		s.shows(userPage, "disabled since")
+		hiding.press(hiding.get(hiding.pages.userLink(juliet).To).Body.String(), "revive")
+		s.lacks(userPage, "disabled since")
+	})
 }
 
 // Another program changes the health, and the history lacks the first errors.

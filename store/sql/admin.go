@@ -131,7 +131,7 @@ func (s *Store) Revive(ctx context.Context, r push.Revival) (accounts []string, 
 		statement += " AND cause IN ($9, $10)"
 		args = append(args, r.Cause, r.Cause+" (device is back)") // see push.Health
 	}
-	for changed, err := range s.changePages(ctx, "", statement, args...) {
+	for changed, err := range s.changePages(ctx, r.Account, statement, args...) {
 		// The pages are in order, but the changed rows of a page need not be.
 		slices.SortFunc(changed, func(a, b row) int { return cmp.Compare(a.account, b.account) })
 		for _, c := range changed {

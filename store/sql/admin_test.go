@@ -349,8 +349,8 @@ func TestRevive(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		s := d.open(t, nil)
 		var disabled []push.Registration
-		for i := range 4 {
-			r := registration(account(i%2), fmt.Sprint("n", i), 0)
+		for i := range 6 {
+			r := registration(account(i%3), fmt.Sprint("n", i), 0)
 			r.Health.Disabled = start
 			disabled = append(disabled, r)
 		}
@@ -359,7 +359,11 @@ func TestRevive(t *testing.T) {
 			_, err := d.handle(t).Exec("ANALYZE " + d.table())
 			require.NoError(t, err)
 		}
-		accounts, err := s.Revive(ctx, push.Revival{Service: disabled[0].Service})
+		one := push.Revival{Service: disabled[0].Service, Account: account(2)}
+		accounts, err := s.Revive(ctx, one)
+		require.NoError(t, err)
+		assert.Equal(t, []string{account(2)}, accounts)
+		accounts, err = s.Revive(ctx, push.Revival{Service: disabled[0].Service})
 		require.NoError(t, err)
 		assert.Equal(t, []string{account(0), account(1)}, accounts)
 	})
