@@ -106,6 +106,9 @@ func TestNewContactAlerts(t *testing.T) {
 func TestBlockedSenderStaysSilent(t *testing.T) {
 	for blocked, want := range map[string]string{
 		"Romeo@example.net":   "",
+		"example.net":         "",
+		"rooms.example.net":   "urgent",
+		"example.net/a":       "urgent",
 		"tybalt@example.net":  "urgent",
 		"romeo@example.net/b": "urgent",
 	} {
@@ -122,6 +125,29 @@ func TestBlockedSenderStaysSilent(t *testing.T) {
 			h.endOutage()
 			assert.Equal(h, want, h.kinds(time.Hour), blocked)
 		})
+	}
+}
+
+// A message of a blocked domain or occupant does not alert, wherever it waits.
+func TestBlockedDomainStaysSilent(t *testing.T) {
+	const private = `<x xmlns="http://jabber.org/protocol/muc#user"/>`
+	for name, prepare := range map[string]func(h *household){
+		"a dead connection": func(*household) {},
+		"no session":        func(h *household) { h.phone.Close() },
+	} {
+		for blocked, want := range map[string]string{
+			"example.net": "", "romeo@example.net/a": "", "example.org": "important",
+		} {
+			inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+				prepare(h)
+				h.beginOutage()
+				h.from("romeo", "1", "<body>Hi</body>"+private)
+				h.desk.FromClient(el(`<iq type="set" id="b"><block xmlns="urn:xmpp:blocking">`+
+					`<item jid=%q/></block></iq>`, blocked))
+				h.endOutage()
+				assert.Equal(h, want, h.kinds(time.Hour), "%s, %s", name, blocked)
+			})
+		}
 	}
 }
 
