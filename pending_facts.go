@@ -41,6 +41,9 @@ func (a *accountState) userOf(r *registration) pace.User {
 		MaxGrace:     a.policy.Grace,
 		HeldUntil:    r.heldUntil(),
 	}
+	if r.isOff() && !r.pace.HasTried() { // the retries of a try need no pause
+		u.NextRepair = toInstant(a.nextRepair(r))
+	}
 	if r.keyOnly && r.IsPush2() { // the client's periods have not been read yet
 		u.MaxGrace = math.MaxInt64
 	} else if r.Wishes != nil {
@@ -94,6 +97,8 @@ func detailOf(cause waitfor.Cause) string {
 		return message.DetailGrace
 	case waitfor.DoNotDisturb:
 		return message.DetailDoNotDisturb
+	case waitfor.Repair:
+		return message.DetailRepair
 	}
 	return ""
 }

@@ -34,6 +34,7 @@ const (
 	DetailInterval     = DetailWaits + " for the chat has alerted a moment ago"
 	DetailNotBefore    = DetailWaits + " for the host said not now"
 	DetailDoNotDisturb = DetailWaits + " for the user does not want to be disturbed"
+	DetailRepair       = DetailWaits + " for the next try of a disabled device"
 )
 
 // DetailWaits is the beginning of Verdict.Detail if the notification is

@@ -73,6 +73,9 @@ type User struct {
 	// MaxGrace is the longest time for which that activity may hold an alert
 	// back, unless Push2 asks for more.
 	MaxGrace time.Duration
+	// NextRepair is the time of the next try if a fault of the push service has
+	// disabled this device, or zero.
+	NextRepair unixtime.Instant
 	// Push2 has the grace periods that her client has chosen with Push 2.0, or
 	// is nil.
 	Push2 *wishes.Push2

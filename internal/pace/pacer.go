@@ -88,6 +88,9 @@ func (p *Pacer[S, C]) inFlight() bool { return p.state >= InFlight }
 // IsPending reports whether a notification is waiting or in flight.
 func (p *Pacer[S, C]) IsPending() bool { return len(p.waiting) > 0 || p.inFlight() }
 
+// HasTried reports whether a publish of the pending notification has begun.
+func (p *Pacer[S, C]) HasTried() bool { return p.throttle.tries > 0 }
+
 // Waiting returns the stanzas that are sent next.
 func (p *Pacer[S, C]) Waiting() Bundle[S, C] { return Bundle[S, C]{p.waiting} }
 

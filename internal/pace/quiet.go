@@ -10,15 +10,16 @@ import (
 // This file contains the waits that the user or the host wants.
 
 // A quietTime keeps the waiting notification from alerting a user who does not
-// need it now. There are five reasons for that:
+// need it now. There are six reasons for that:
 //
 //   - The host has delayed the notification.
 //   - The server has restarted, and the user's clients may connect again.
 //   - The device has connected, and is fetching the stanzas by itself.
 //   - The user was recently active on another device.
 //   - The user does not want to be disturbed.
+//   - The device is disabled, and is only tried from time to time.
 //
-// The last two depend on her sessions, so the method wait needs a User.
+// Only the owner knows the last three, so the method wait needs a User.
 type quietTime struct {
 	notBefore  instant       // the end of a delay by the host or a restart, or zero
 	grace      time.Duration // the shortest grace period of the waiting stanzas
@@ -89,6 +90,7 @@ func (q *quietTime) wait(u User) (w wait) {
 	}
 	w.extend(q.delayCause(), q.notBefore)
 	w.extend(waitfor.Fetch, q.fetchEnd())
+	w.extend(waitfor.Repair, u.NextRepair)
 	if u.LastActive == 0 {
 		return w
 	}

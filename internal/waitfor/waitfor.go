@@ -17,12 +17,14 @@ const (
 	Fetch                          // the device is fetching the stanzas by itself
 	Grace                          // the user was recently active on another device
 	DoNotDisturb                   // the user does not want to be disturbed
+	Repair                         // a fault of the push service has disabled the device
 	Takeover                       // another process may have alerted the user
 )
 
 const (
-	// Quiet causes keep an alert from a user who does not need it now.
-	Quiet = Host | Reconnect | Fetch | Grace | DoNotDisturb | Takeover
+	// Quiet causes keep an alert from a user who does not need it now, or
+	// cannot get it.
+	Quiet = Host | Reconnect | Fetch | Grace | DoNotDisturb | Repair | Takeover
 	// Wanted causes are intended, so they do not make a notification late.
 	Wanted = Stanzas | Pause | Quiet
 )

@@ -411,7 +411,9 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 			}
 			continue
 		}
-		require.True(b.t, b.mayNotify(r), "R12: %s is disabled", r.name)
+		// Such an alert may wait for the next try. The method sent checks that it has.
+		awaitsTry := !r.repairFrom.IsZero() && v.Class == ClassImportant
+		require.True(b.t, b.mayNotify(r) || awaitsTry, "R12: %s is disabled", r.name)
 		r.decided += v.Count
 		if v.Class >= ClassImportant || b.policy.ChatInterval > 0 {
 			r.messages += v.Count
