@@ -631,6 +631,7 @@ func TestImportOfChangedNode(t *testing.T) {
 		{columns: plain, values: `"12345678901234500000"`, node: "12345678901234500000"},
 		{columns: plain, values: "12345678901234567891", node: "12345678901234567891"},
 		{columns: plain, values: "123456789012000", node: "123456789012000"},
+		{columns: plain, values: "00000000000000000010", node: "00000000000000000010"},
 		{columns: plain, values: "1e5", node: "1e5"},
 	} {
 		rs, err := readRegistrations([]byte("account;service;" + c.columns + "\na@b;c;" + c.values))
