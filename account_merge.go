@@ -45,6 +45,7 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 			mustRead = true
 		}
 		r := a.regs[i]
+		r.countsSince = max(r.countsSince, o.countsSince)
 		if a.hasReturned(r) { // as after a restart, where it connects later
 			o.markConnected()
 			o.resetUnread()

@@ -186,6 +186,7 @@ func (a *accountState) Interrupted(now time.Time, e *Effects) {
 	a.lastRemembered = min(a.lastRemembered, toInstant(now))
 	a.lastSessionEnd = min(a.lastSessionEnd, toInstant(now))
 	for _, r := range a.regs {
+		r.countsSince = min(r.countsSince, toSeconds(now))
 		if r.inFlight() {
 			a.endPublish(r, pace.Lost, Reply{}, now, e)
 		}

@@ -16,8 +16,8 @@ type nothingUnread struct{}
 
 func (nothingUnread) Unread(context.Context, string) (int, error) { return 0, nil }
 
-// Siskin removes all banners if it gets an unencrypted count of zero. Without a
-// session, the library forgets older messages, whose banners have to stay.
+// Siskin removes all banners if it gets an unencrypted count of zero. Long after
+// a session, the library forgets older messages, whose banners have to stay.
 func TestZeroAfterRetraction(t *testing.T) {
 	for name, c := range map[string]struct {
 		app                  string
@@ -35,6 +35,7 @@ func TestZeroAfterRetraction(t *testing.T) {
 				h.phone.Disconnected()
 				if !c.hasSession {
 					h.phone.Close()
+					h.after(72 * time.Hour)
 					h.toPhone("nurse", "1", `<body>Madam!</body>`)
 				}
 				h.after(time.Hour)

@@ -447,7 +447,7 @@ func TestLogoutDuringStoreOutage(t *testing.T) {
 	store := double.NewStore(double.Failing(&down, "List"))
 	inWorld(t, push.Config{Store: store}, func(w *world) {
 		w.phone("phone").Close()
-		time.Sleep(time.Hour) // the account leaves memory
+		time.Sleep(73 * time.Hour) // the account leaves memory
 		down.Store(true)
 		s := w.login("phone")
 		join(s, "juliet")

@@ -238,7 +238,8 @@ func TestInterruptedWithClockAhead(t *testing.T) {
 		b.End(k, Reply{}, now.Add(time.Second), &d.Effects)
 	}
 	b.Handle(SessionClose{Session: phoneSession}, Facts{Now: now.Add(time.Second)}, &d)
-	assert.True(t, b.Prune(now.Add(time.Hour)), "Prune() = false, as if the clock were still ahead")
+	assert.True(t, b.Prune(now.Add(73*time.Hour)),
+		"Prune() = false, as if the clock were still ahead")
 }
 
 // TestSnapshotTellRead checks the notification that sets a device's unread

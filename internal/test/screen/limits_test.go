@@ -1,6 +1,7 @@
 package screen
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -59,7 +60,7 @@ var limits = map[string]limit{
 		place: "docs/limits.md, Needless alerts",
 	},
 	"alert: for forgotten news": {
-		story: "plain out alone: romeo day login-noack",
+		story: "plain out alone: romeo day restart login-noack",
 		place: "docs/rules.md, What the library remembers",
 	},
 	"alert: she has written on the phone, which has not acknowledged": {
@@ -75,7 +76,7 @@ var limits = map[string]limit{
 		place: "restoreOne",
 	},
 	"alert: after a restart, for an unacknowledged copy from offline storage": {
-		story: "plain out alone: romeo restart login-noack",
+		story: "plain out alone: romeo " + strings.Repeat("minute ", 10) + "restart login-noack",
 		place: "restoreOne",
 	},
 	"badge: counts a message before the marked one": {

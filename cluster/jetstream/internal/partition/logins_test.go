@@ -58,7 +58,7 @@ func TestLoginOutlastsAbandonedTokens(t *testing.T) {
 		},
 		"is packed": func(s *story) {
 			s.happens(nodeB, phoneLogout)
-			s.skip(24 * time.Hour)
+			s.skip(4 * 24 * time.Hour)
 			require.Contains(s.t, s.packed, phoneRef.Account)
 		},
 	} {

@@ -155,7 +155,9 @@ func TestSaveWhileEndIsInFlight(t *testing.T) {
 }
 
 func TestLoadedSnapshotIsFreed(t *testing.T) {
-	data := sealSnapshot(First, someState(30).snapshot(), 100, 100)
+	s := someState(30)
+	s.Advance(s.now.Add(4*24*time.Hour), new(Out)) // packs the logged-out accounts
+	data := sealSnapshot(First, s.snapshot(), 100, 100)
 	loaded := weak.Make(&data[0])
 	o := successor(t, data)
 	runtime.GC()

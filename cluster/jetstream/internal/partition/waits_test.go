@@ -194,12 +194,25 @@ func TestMuteOutlastsItsCopies(t *testing.T) {
 func TestPackedAccountKeepsMute(t *testing.T) {
 	s := newStory(t)
 	s.happens(nodeB, push.SessionClose{Session: julietsPhone}, mutedMessage("m"))
-	s.skip(time.Hour)
+	s.skip(4 * 24 * time.Hour)
 	_, active := s.Size()
 	require.Zero(t, active)
 	s.happens(nodeB, push.SessionOpen{Session: julietsPhone, JID: julietsPhone.Account + "/phone"},
 		push.HibernationStart{Session: julietsPhone, Stanzas: []push.Stanza{archivedCopy("m")}})
 	assert.Zero(t, s.alerts(time.Minute))
+}
+
+// The account of a logged-out phone stays for its badge, but needs no work then.
+func TestBadgeOfLoggedOutPhone(t *testing.T) {
+	s := newStory(t)
+	s.happens(nodeB, push.SessionClose{Session: julietsPhone})
+	for _, id := range []string{"m1", "m2", "m3"} {
+		s.happens(nodeA, fromRomeo(id))
+		require.Equal(t, 1, s.alerts(time.Minute))
+		s.skip(time.Hour)
+	}
+	assert.Equal(t, 3, s.Inspect(julietsPhone.Account).Registrations[0].Unread)
+	assert.Greater(t, s.idleQueue.Next().Sub(s.now), 48*time.Hour)
 }
 
 // Each node has chosen another ID for a message that is not archived.
