@@ -43,7 +43,7 @@ func (n *Node) withAnswers(ctx context.Context, ev push.Event) push.Event {
 		info, inquiry := l.answers.Find(account, q, st, reported, time.Now())
 		if inquiry != nil {
 			answer := n.dispatcher.AskChat(ctx, account, q, *st)
-			info = l.answers.Store(inquiry, answer, time.Now())
+			info = l.answers.Store(inquiry, answer, time.Now(), n.dispatcher.Policy().AskAgain)
 		}
 		partition.AddAnswer(st, info)
 	})

@@ -20,8 +20,6 @@ import (
 // Answers contains the recent answers of a node's hooks, for the accounts of
 // one partition. It is safe for simultaneous use.
 type Answers struct {
-	askAgain time.Duration // Policy.AskAgain
-
 	// mu guards the field below, and the fields of its values.
 	mu       sync.Mutex
 	accounts map[string]*accountAnswers
@@ -52,9 +50,9 @@ type Inquiry struct {
 	began    time.Time
 }
 
-// NewAnswers returns empty Answers. askAgain is the value of Policy.AskAgain.
-func NewAnswers(askAgain time.Duration) *Answers {
-	return &Answers{askAgain: askAgain, accounts: make(map[string]*accountAnswers)}
+// NewAnswers returns empty Answers.
+func NewAnswers() *Answers {
+	return &Answers{accounts: make(map[string]*accountAnswers)}
 }
 
 // Find returns the answer to q for the stanza st, which the server has reported
@@ -101,8 +99,9 @@ func (k *knownChat) suffices(q push.ChatQuestion, st *push.Stanza, now time.Time
 
 // Store records the result of an Inquiry, and returns the answer to use, or
 // nil. If a hook has failed, a valid earlier answer counts, so that a muted
-// chat does not ring.
-func (c *Answers) Store(i *Inquiry, answer push.ChatAnswer, now time.Time) *push.ChatInfo {
+// chat does not ring. askAgain is the value of Policy.AskAgain.
+func (c *Answers) Store(i *Inquiry, answer push.ChatAnswer, now time.Time,
+	askAgain time.Duration) *push.ChatInfo {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	a := i.account
@@ -129,7 +128,7 @@ func (c *Answers) Store(i *Inquiry, answer push.ChatAnswer, now time.Time) *push
 		if a.chats == nil || len(a.chats) >= maxKnownChats {
 			a.chats = make(map[string]knownChat)
 		}
-		until := deadline.Earlier(now.Add(c.askAgain), info.Expires)
+		until := deadline.Earlier(now.Add(askAgain), info.Expires)
 		a.chats[chat] = knownChat{info: info, until: until, askedAt: now}
 	}
 	return info

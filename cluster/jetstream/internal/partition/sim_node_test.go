@@ -196,7 +196,7 @@ func (n *simNode) start() {
 	n.exchange = relay.New()
 	n.exchange.AddCarrier(simCarrier{s})
 	n.local = NewLocal()
-	n.answers = NewAnswers(10 * time.Minute)
+	n.answers = NewAnswers()
 	for a, has := range s.known { // the first time that the registrations are read
 		n.local.Register(a, has, s.knownRev[a])
 	}

@@ -149,7 +149,7 @@ func (n *simNode) withAnswers(ev push.Event, scene int) push.Event {
 			if known := storyChats[q.Chat]; known != nil && !answer.Failed {
 				answer.ChatInfo = *known
 			}
-			info = n.answers.Store(inquiry, answer, n.clock())
+			info = n.answers.Store(inquiry, answer, n.clock(), 10*time.Minute)
 			if answer.Failed && info == nil {
 				s.unanswered[causeOf(account, scene)] = q.Chat
 			}
