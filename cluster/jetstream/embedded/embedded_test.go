@@ -158,6 +158,12 @@ func TestClusterRefusesAnotherName(t *testing.T) {
 	require.NoError(t, err, "a single server needs no name")
 	rescue.Close()
 	require.NoError(t, startAs("3f2a"))
+
+	// The first name was the wrong one, and the error says how to correct it.
+	file := filepath.Join(dir, nameFile)
+	require.ErrorContains(t, startAs("9c41"), file)
+	require.NoError(t, os.Remove(file))
+	require.NoError(t, startAs("9c41"))
 }
 
 func TestFailedStartLeavesNoMark(t *testing.T) {
