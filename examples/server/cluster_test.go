@@ -315,3 +315,40 @@ func TestFromDatabaseToClusterAndBack(t *testing.T) {
 		})
 	}
 }
+
+// The command pushstore does not reach a cluster. It must find no push.db in
+// which it could remove a stolen phone in vain.
+func TestNodeLeavesNoStore(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	dir := t.TempDir()
+	file := filepath.Join(dir, "push.db")
+	single := []string{"-data", dir, "-user", "juliet:pw"}
+	runNode := func() {
+		_, stop := started(t, append(single, "-node", "a")...)
+		stop()
+	}
+	_, stop := started(t, single...)
+	stop()
+	require.FileExists(t, file)
+	runNode()
+	require.NoFileExists(t, file, "it was empty")
+
+	told, stop := started(t, single...)
+	phone, err := peer.Connect(dialTCP(t, told["clients"]), peer.Login{
+		Domain: "localhost", User: "juliet", Password: "pw", Resource: "phone",
+	})
+	require.NoError(t, err)
+	require.NoError(t, phone.EnablePush(t.Context(), "push.localhost", "n1", ""))
+	phone.Close()
+	stop()
+	runNode()
+	devices, err := os.ReadFile(file)
+	require.NoError(t, err, "the operator can still go back")
+
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "restore.db"), devices, 0o600))
+	runNode()
+	assert.NoFileExists(t, file)
+	former, _ := filepath.Glob(file + ".2*")
+	assert.Len(t, former, 1)
+}
