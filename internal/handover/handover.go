@@ -9,6 +9,7 @@ import (
 	"weak"
 
 	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/line"
 	"github.com/xmpp-push/push/internal/seen"
 )
 
@@ -52,6 +53,7 @@ type Handover[A any] struct {
 	hasBegun  atomic.Bool              // a call of Lease.Renew has succeeded
 	isReading atomic.Bool              // Owner.TakeOver runs
 	seed      atomic.Pointer[seen.Key] // from Status.Seed, or nil
+	seedIsDue line.Signal              // ends the waits of AwaitSeed
 	// leaveCourier undoes Open. Further calls do nothing.
 	leaveCourier func()
 }

@@ -54,6 +54,7 @@ func (h *Handover[A]) Begin(limit time.Duration) error {
 	if h.cfg.Lease == nil || h.hasBegun.Load() {
 		return nil
 	}
+	defer h.seedIsDue.Set(true)
 	if _, err := h.renew(limit); err != nil {
 		return err
 	}
@@ -64,6 +65,24 @@ func (h *Handover[A]) Begin(limit time.Duration) error {
 
 // Seed returns the key that all processes share, or nil if there is none yet.
 func (h *Handover[A]) Seed() *seen.Key { return h.seed.Load() }
+
+// maxSeedWait limits AwaitSeed.
+const maxSeedWait = 200 * time.Millisecond
+
+// AwaitSeed waits for the first call of Begin, because no other process could
+// compare the hashes that the owner makes without the Seed. Once a call has
+// waited for maxSeedWait, no further one waits.
+func (h *Handover[A]) AwaitSeed(ctx context.Context) {
+	if h.cfg.Lease == nil || h.hasBegun.Load() || h.seedIsDue.IsSet() {
+		return
+	}
+	select {
+	case <-h.seedIsDue.C():
+	case <-ctx.Done():
+	case <-time.After(maxSeedWait):
+		h.seedIsDue.Set(true)
+	}
+}
 
 // NoteEvent is called for each event. It ends a long pause between renewals,
 // because the clients of an ended process come to this one.

@@ -225,28 +225,51 @@ func TestSessionReturnsFromAnUnseenProcess(t *testing.T) {
 	}
 }
 
-// slowLeaser is a Leaser whose renewals take a second.
-type slowLeaser struct{ push.Leaser }
+// slowLeaser is a Leaser whose renewals take some time.
+type slowLeaser struct {
+	push.Leaser
+	delay time.Duration
+}
 
-func (l slowLeaser) Lease(host string) push.Lease { return slowLease{l.Leaser.Lease(host)} }
+func (l slowLeaser) Lease(host string) push.Lease { return slowLease{l.Leaser.Lease(host), l.delay} }
 
-type slowLease struct{ push.Lease }
+type slowLease struct {
+	push.Lease
+	delay time.Duration
+}
 
 func (l slowLease) Renew(ctx context.Context) (push.LeaseStatus, error) {
-	time.Sleep(time.Second)
+	time.Sleep(l.delay)
 	return l.Lease.Renew(ctx)
 }
 
 func TestPhoneThatLoggedInBeforeTheLeaseRingsOnce(t *testing.T) {
+	for _, c := range []struct{ leaseAfter, messageAfter time.Duration }{
+		{100 * time.Millisecond, 0},
+		{time.Second, time.Minute},
+	} {
+		play(t, func(s *site) {
+			s.leaser = slowLeaser{s.db, c.leaseAfter}
+			ph := s.launch().login()
+			s.leaser = nil
+			ph.Disconnected()
+			time.Sleep(c.messageAfter)
+			ph.gets("1", text)
+			require.Len(s, s.published(time.Minute), 1)
+			ph.move(s.start(), time.Second)
+			assert.Empty(s, s.published(10*time.Minute), c)
+		})
+	}
+}
+
+func TestSlowLeaseHardlyDelaysTheFirstCall(t *testing.T) {
 	play(t, func(s *site) {
-		s.leaser = slowLeaser{s.db}
+		s.leaser = slowLeaser{s.db, time.Second}
+		began := time.Now()
 		ph := s.launch().login()
-		s.leaser = nil
 		ph.Disconnected()
-		time.Sleep(time.Minute)
-		ph.gets("1", text)
-		require.Len(s, s.published(time.Minute), 1)
-		ph.move(s.start(), time.Second)
-		assert.Empty(s, s.published(10*time.Minute))
+		ph.gets("1", call)
+		assert.Len(s, s.published(time.Until(began.Add(300*time.Millisecond))), 1)
+		time.Sleep(time.Minute) // until the Lease has begun
 	})
 }
