@@ -22,7 +22,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache-dependency-path: "**/go.sum"
       - run: go run ./examples/server -demo -once
       - run: go test -short work
@@ -42,7 +42,7 @@ jobs:
       - run: echo ${{ matrix.stage }} >stage.txt
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache-dependency-path: |
             **/go.sum
             stage.txt
@@ -55,7 +55,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true # govulncheck also reports faults of Go itself
           cache-dependency-path: |
             **/go.sum

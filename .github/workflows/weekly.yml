@@ -30,11 +30,11 @@ jobs:
       - run: chown -R root:root .
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-node@v6
         with:
-          node-version: "20"
+          node-version: "26"
       - run: .ci/run
       - run: .ci/run weekly
 
@@ -45,7 +45,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       # These seeds pass, so a failure is news. By default, go test would end
       # the run after ten minutes, as a failure.
@@ -58,6 +58,6 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - run: .ci/fuzz 20000

@@ -1,6 +1,6 @@
 module github.com/xmpp-push/push/hosts/jackal
 
-go 1.26.0
+go 1.27.0
 
 // gRPC, fig and stravaganza stay at the versions that jackal requires.
 require (

@@ -17,8 +17,8 @@ func TestWorkspaceSums(t *testing.T) {
 	const unused = "example.com/unused"
 	files := make(fstest.MapFS)
 	for name, text := range map[string]string{
-		"go.work": "go 1.26.0\nuse .\nreplace example.com/m v0.1.0 => ./\n",
-		"go.mod":  "module example.com/m\ngo 1.26.0\nrequire " + unused + " v1.0.0\n",
+		"go.work": "go 1.27.0\nuse .\nreplace example.com/m v0.1.0 => ./\n",
+		"go.mod":  "module example.com/m\ngo 1.27.0\nrequire " + unused + " v1.0.0\n",
 
 		"proxy/" + unused + "/@v/v1.0.0.mod":  "module " + unused + "\n",
 		"proxy/" + unused + "/@v/v1.0.0.info": `{"Version": "v1.0.0"}`,
