@@ -202,8 +202,7 @@ const (
 
 // apiError returns the JetStream error code of err, or 0.
 func apiError(err error) int {
-	var api *jetstream.APIError
-	if errors.As(err, &api) {
+	if api, ok := errors.AsType[*jetstream.APIError](err); ok {
 		return int(api.ErrorCode)
 	}
 	return 0

@@ -31,8 +31,8 @@ func bytesHeldBy(v any) int {
 			visited[v.Pointer()] = true
 			return int(v.Type().Elem().Size()) + held(v.Elem())
 		case reflect.Struct:
-			for i := range v.NumField() {
-				n += held(v.Field(i))
+			for _, field := range v.Fields() {
+				n += held(field)
 			}
 		case reflect.Slice:
 			n = v.Cap() * int(v.Type().Elem().Size())

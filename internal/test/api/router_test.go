@@ -248,8 +248,7 @@ func TestRouterRace(t *testing.T) {
 				err := r.Publish(ctx,
 					&Notification{Key: Key{Service: "push.example.net", Node: node}})
 				cancel()
-				var re *ReplyError
-				if errors.As(err, &re) {
+				if re, ok := errors.AsType[*ReplyError](err); ok {
 					assert.Equal(t, node, re.Condition,
 						"Publish returned the reply to another publish")
 				} else {

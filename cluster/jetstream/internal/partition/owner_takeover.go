@@ -263,11 +263,11 @@ func (s *State) hasReturned(m Moved) bool {
 // order.
 func lastOf[E any](list []E, sessions []push.SessionID, sessionOf func(E) push.SessionID) []E {
 	var last []E
-	for i := len(list) - 1; i >= 0; i-- {
-		id := sessionOf(list[i])
+	for _, e := range slices.Backward(list) {
+		id := sessionOf(e)
 		sameSession := func(e E) bool { return sessionOf(e) == id }
 		if slices.Contains(sessions, id) && !slices.ContainsFunc(last, sameSession) {
-			last = append(last, list[i])
+			last = append(last, e)
 		}
 	}
 	slices.Reverse(last)
