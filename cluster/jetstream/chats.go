@@ -32,6 +32,11 @@ func (n *Node) withAnswers(ctx context.Context, ev push.Event) push.Event {
 	if work := line.WorkOf(ctx); work != nil && !work.Since.IsZero() {
 		reported = work.Since
 	}
+	if ctx.Err() != nil { // ev can still reach the log, and a muted chat must not ring
+		ctx = context.WithoutCancel(ctx)
+	}
+	// The stanzas of a queue share a call of the hooks, even one that has failed.
+	asked := make(map[push.ChatQuestion]*push.ChatInfo)
 	return redact.Stanzas(ev, func(st *push.Stanza) {
 		if !partition.NeedsAnswer(account, st) {
 			return
@@ -40,10 +45,15 @@ func (n *Node) withAnswers(ctx context.Context, ev push.Event) push.Event {
 		if !ok {
 			return
 		}
+		if info, ok := asked[q]; ok {
+			partition.AddAnswer(st, info)
+			return
+		}
 		info, inquiry := l.answers.Find(account, q, st, reported, time.Now())
 		if inquiry != nil {
 			answer := n.dispatcher.AskChat(ctx, account, q, *st)
 			info = l.answers.Store(inquiry, answer, time.Now(), n.dispatcher.Policy().AskAgain)
+			asked[q] = info
 		}
 		partition.AddAnswer(st, info)
 	})

@@ -20,6 +20,8 @@ import (
 // Answers contains the recent answers of a node's hooks, for the accounts of
 // one partition. It is safe for simultaneous use.
 type Answers struct {
+	hangsAfter time.Duration // a hook that fails after this time counts as hanging
+
 	// mu guards the field below, and the fields of its values.
 	mu       sync.Mutex
 	accounts map[string]*accountAnswers
@@ -29,7 +31,7 @@ type Answers struct {
 type accountAnswers struct {
 	chats   map[string]knownChat // by bare JID
 	changes int                  // the number of calls of Answers.Forget
-	hungAt  time.Time            // when a hook last failed after timing.HookHangs
+	hungAt  time.Time            // when a hook last counted as hanging
 }
 
 // maxKnownChats limits accountAnswers.chats, as in an Engine.
@@ -50,9 +52,13 @@ type Inquiry struct {
 	began    time.Time
 }
 
-// NewAnswers returns empty Answers.
-func NewAnswers() *Answers {
-	return &Answers{accounts: make(map[string]*accountAnswers)}
+// NewAnswers returns empty Answers. hookTimeout is push.Config.HookTimeout.
+func NewAnswers(hookTimeout time.Duration) *Answers {
+	c := &Answers{hangsAfter: timing.HookHangs, accounts: make(map[string]*accountAnswers)}
+	if hookTimeout > 0 {
+		c.hangsAfter = min(hookTimeout, timing.HookHangs)
+	}
+	return c
 }
 
 // Find returns the answer to q for the stanza st, which the server has reported
@@ -109,7 +115,7 @@ func (c *Answers) Store(i *Inquiry, answer push.ChatAnswer, now time.Time,
 	info := &answer.ChatInfo
 	info.Mentioned = push.FactUnknown // it differs between stanzas
 	if answer.Failed || i.question.Contact && info.Contact == push.FactUnknown {
-		if now.Sub(i.began) >= timing.HookHangs {
+		if now.Sub(i.began) >= c.hangsAfter {
 			a.hungAt = now
 		}
 		if known, ok := a.valid(chat, now); ok {

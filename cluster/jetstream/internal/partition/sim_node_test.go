@@ -196,7 +196,7 @@ func (n *simNode) start() {
 	n.exchange = relay.New()
 	n.exchange.AddCarrier(simCarrier{s})
 	n.local = NewLocal()
-	n.answers = NewAnswers()
+	n.answers = NewAnswers(0)
 	for a, has := range s.known { // the first time that the registrations are read
 		n.local.Register(a, has, s.knownRev[a])
 	}

@@ -180,6 +180,25 @@ var chatStories = map[string]story{
 		phone.ToClient(m)
 		s.want(1) // nobody knows that the room is public
 	}},
+	"the hooks fail for a queue": {mayWarn: true, play: func(s *site) {
+		phone := s.logIn(juliet, "")
+		s.setFault(func(context.Context) error { return errors.New("down") })
+		for i := range 40 {
+			phone.ToClient(chat(romeo, fmt.Sprint(i)))
+		}
+		phone.Disconnected()
+		s.want(1)
+	}},
+	"the event is past its deadline": {play: func(s *site) {
+		s.phone().Close()
+		s.settle(juliet)
+		ctx, cancel := context.WithTimeout(s.Context(), 0)
+		defer cancel()
+		_, _ = s.front.Handle(ctx, push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{
+			ID: "1", From: tybalt + "/a", To: juliet, Class: push.ClassImportant,
+		}})
+		s.want(0)
+	}},
 	"the hooks fail": {mayWarn: true, play: func(s *site) {
 		s.phone().Close()
 		timed := muted
@@ -211,7 +230,7 @@ func TestHangingHook(t *testing.T) {
 			s.front.Message(juliet, id, chat("friend"+id+"@example.net", id))
 		}
 		s.settle(juliet)
-		assert.Less(s, time.Since(began), 12*time.Second)
+		assert.Less(s, time.Since(began), 3*s.hookTimeout) // one for each hook
 		time.Sleep(time.Minute)
 		stanzas := 0
 		for _, n := range s.service.Published() {
@@ -219,5 +238,8 @@ func TestHangingHook(t *testing.T) {
 		}
 		assert.Equal(s, 10, stanzas)
 	}}
-	play(t, st, true)
+	for _, timeout := range []time.Duration{5 * time.Second, 300 * time.Millisecond} {
+		st.hookTimeout = timeout
+		t.Run(timeout.String(), func(t *testing.T) { play(t, st, true) })
+	}
 }

@@ -45,6 +45,7 @@ type site struct {
 	store       push.Store       // of a single server
 	nats        *embedded.Server // of a cluster
 	policy      push.Policy
+	hookTimeout time.Duration
 	service     double.Publisher
 	warnings    double.Log
 	hosts       []*pushhost.Host // all that were started
@@ -63,7 +64,7 @@ func (s *site) start(name string) *pushhost.Host {
 	onlyWarnings := &slog.HandlerOptions{Level: slog.LevelWarn}
 	cfg := push.Config{
 		Host: "example.com", Publisher: &s.service, Policy: s.policy,
-		Chats: s, Contacts: s, Resumption: s,
+		Chats: s, Contacts: s, HookTimeout: s.hookTimeout, Resumption: s,
 		Logger: slog.New(slog.NewTextHandler(&s.warnings, onlyWarnings)),
 	}
 	var host *pushhost.Host
@@ -127,8 +128,9 @@ var muted = push.ChatInfo{Settings: []wishes.ChatSetting{{Notify: wishes.NotifyN
 
 // A story is played at both sizes.
 type story struct {
-	play   func(*site)
-	policy push.Policy
+	play        func(*site)
+	policy      push.Policy
+	hookTimeout time.Duration
 	// moreQueries is the number of hook calls that a cluster may make in addition
 	// to those of a single server.
 	moreQueries int
@@ -160,7 +162,7 @@ func play(t *testing.T, st story, isCluster bool) (result outcome) {
 	defer runtime.GC()
 	defer runtime.GC()
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{T: t, policy: st.policy}
+		s := &site{T: t, policy: st.policy, hookTimeout: st.hookTimeout}
 		s.chats = map[string]push.ChatInfo{tybalt: muted, verona: {Public: push.FactYes}}
 		defer s.end()
 		if isCluster {
