@@ -259,9 +259,9 @@ func (p *Policy) setServices(list string) error {
 // path is a service and a trait, or only a service. setInServices returns the
 // name in the usual spelling.
 func (p *Policy) setInServices(path string, s setting.Pair) (string, error) {
-	dot := strings.LastIndexByte(path, '.')
-	if dot >= 0 && isTrait(path[dot+1:]) {
-		return p.setTrait(path[:dot], path[dot+1:], s.Value)
+	service, trait, found := strings.CutLast(path, ".")
+	if found && isTrait(trait) {
+		return p.setTrait(service, trait, s.Value)
 	}
 	// A misspelled trait looks like the last label of a domain. So the path
 	// only counts as a service if it is one key of a map.

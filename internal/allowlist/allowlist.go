@@ -47,11 +47,11 @@ func ServiceHost(service string) (domain, port string) {
 // or 443.
 func splitPort(host string) (domain, port string) {
 	host = strings.TrimSuffix(host, ":443")
-	colon := strings.LastIndexByte(host, ':')
-	if colon < 0 || strings.HasSuffix(host, "]") { // an IPv6 address is in brackets
+	if strings.HasSuffix(host, "]") { // an IPv6 address is in brackets
 		return host, ""
 	}
-	return host[:colon], host[colon+1:]
+	domain, port, _ = strings.CutLast(host, ":")
+	return domain, port
 }
 
 // matchesDomain reports whether a prepared domain is pattern, or a subdomain of

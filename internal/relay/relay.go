@@ -27,8 +27,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"uuid"
 
-	"github.com/xmpp-push/push/internal/uuid"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -133,10 +133,10 @@ func (x *Exchange) NewID(plain func() string) string {
 	if !x.hasCarrier.Load() {
 		return plain()
 	}
-	b := uuid.Random()
+	b := uuid.NewV4()
 	copy(b[:], x.tag[:])
 	binary.BigEndian.PutUint32(b[checksumAt:], crc32.ChecksumIEEE(b[:checksumAt]))
-	return uuid.Format(b)
+	return b.String()
 }
 
 // Handles reports whether Pass would send a reply with the given ID.

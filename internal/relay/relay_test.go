@@ -3,11 +3,10 @@ package relay
 import (
 	"strings"
 	"testing"
+	"uuid"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/xmpp-push/push/internal/uuid"
 )
 
 // recorder is a Carrier and a Waiter that keeps what it gets.
@@ -84,7 +83,7 @@ func TestRepliesWaitForTheFirstCarrier(t *testing.T) {
 
 func TestOtherStanzasStay(t *testing.T) {
 	x, carrier := joined()
-	for _, id := range []string{"", "1", strings.Repeat("-", idLength), uuid.New()} {
+	for _, id := range []string{"", "1", strings.Repeat("-", idLength), uuid.NewV4().String()} {
 		x.Pass(Reply{ID: id})
 	}
 	long := strings.Repeat("x", 1<<20)
@@ -108,7 +107,7 @@ func TestCarriersDoNotPileUp(t *testing.T) {
 }
 
 func FuzzTagOf(f *testing.F) {
-	f.Add(uuid.New())
+	f.Add(uuid.NewV4().String())
 	f.Fuzz(func(t *testing.T, id string) {
 		assert.Contains(t, []int{0, 2 * randomAt}, len(tagOf(id)))
 	})
