@@ -36,7 +36,7 @@ import (
 // functions such as ping.Send. Each call returns the same stream. It cannot be
 // read, so call [Session.Serve] instead of its own Serve.
 //
-// What is written to it is queued like the answers of a handler. A write does
+// What is written to it is queued like the replies of a handler. A write does
 // not wait for the client, so its context and a write deadline have no effect.
 // It calls Reply, so hold no lock that Reply needs while you write. The limit
 // of [Session.Send] applies. The connection is also closed after an element of
@@ -166,7 +166,7 @@ func (s *Session) sendText(text []byte) error {
 
 // flushSender queues what waits in the encoder of Sender's stream. Its method
 // Encode leaves an xmlstream.WriterTo there. With mellium alone, the next
-// answer of a handler takes that along.
+// reply of a handler takes that along.
 func (s *Session) flushSender() {
 	if c := s.sender.Load(); c != nil {
 		c.stream.TokenWriter().Close()

@@ -98,7 +98,7 @@ func (s *Session) alive() {
 	if !s.queue.isCounting() {
 		s.confirm(s.queue.size())
 	}
-	s.queue.answered()
+	s.queue.noteSignOfLife()
 }
 
 // startCounting is called when stream management begins.

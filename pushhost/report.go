@@ -182,5 +182,5 @@ func (s *Session) stanzaOf(e frozenEntry) (st push.Stanza, isNews bool) {
 	}
 	st.History = st.History || e.history
 	e.markPassedOn(&st)
-	return st, !e.isReply() && !e.isAnsweredRequest()
+	return st, !e.isReply() && !e.isSettledRequest()
 }

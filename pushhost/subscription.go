@@ -30,9 +30,10 @@ func (a *accountState) requestsOf(contact string) (list []*entry) {
 	return list
 }
 
-// requestAnswered is called when the user has answered a contact's subscription
-// request. Its copies in the queues no longer notify. a.mu must be held.
-func (a *accountState) requestAnswered(contact string) {
+// settleRequest records that the user has approved or denied a contact's
+// subscription request. Its copies in the queues no longer notify. a.mu must be
+// held.
+func (a *accountState) settleRequest(contact string) {
 	for _, e := range a.requestsOf(contact) {
 		e.mayAlert = false
 	}

@@ -101,8 +101,8 @@ type Queue struct {
 	ready    placeLists    // those that need a slot again
 	numReady int           // the number of publishes in ready
 
-	// answered is set if the service has ever answered.
-	answered bool
+	// hasReplied is set if the service has ever replied.
+	hasReplied bool
 	// slowUntil is in the future if the latest result shows that the whole
 	// service is slow or cannot be reached. Additional publishes would not help
 	// then.
@@ -330,10 +330,10 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	newest := q.newest(Known)
 	// If only the lane Further is full, its replies may just be held back.
 	ignoresSome := q.used[Ignored] > 0 || q.waiting.has(Ignored)
-	if newest == nil && q.answered && (ignoresSome || q.hasRoomForFurther()) {
+	if newest == nil && q.hasReplied && (ignoresSome || q.hasRoomForFurther()) {
 		newest = q.newest(Further)
 	}
-	if newest == nil && q.answered {
+	if newest == nil && q.hasReplied {
 		newest = q.newest(New)
 	}
 	if newest == nil || q.gate.inFlight >= q.slots+q.slots/2 {
@@ -390,10 +390,10 @@ type Result uint8
 const (
 	Unsent     Result = iota // nothing, because it was not sent or was canceled
 	Unsendable               // nothing, because the Publisher could not take it
-	Missing                  // there was no answer
+	Missing                  // there was no reply
 	Accepted                 // the service has accepted it
-	Rejected                 // the service has answered with an error about the device
-	Refused                  // the service has answered with an error that an overload can cause
+	Rejected                 // the service has replied with an error about the device
+	Refused                  // the service has replied with an error that an overload can cause
 )
 
 // WasSent reports whether the publish may have reached the service.
@@ -419,7 +419,7 @@ func (q *Queue) End(p *Publish, r Result, now time.Time) {
 	took := now.Sub(p.began)
 	switch r {
 	case Accepted, Rejected, Refused:
-		q.answered = true
+		q.hasReplied = true
 		q.slowUntil = time.Time{}
 		hasOlder := p.began.Sub(q.oldest().began) >= patience
 		if took >= patience && p.Lane != Further && !hasOlder {
