@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"crypto/subtle"
-	"encoding/xml"
 	"fmt"
 	"html"
 	"log"
@@ -49,8 +48,8 @@ func (s *server) Chat(_ context.Context, account, chat string) (push.ChatInfo, e
 	return info, nil
 }
 
-// answer handles an IQ for the client's account, the domain or the room.
-func (s *server) answer(x *session, iq element) {
+// handleIQ handles an IQ for the client's account, the domain or the room.
+func (s *server) handleIQ(x *session, iq element) {
 	if iq.Type != "get" && iq.Type != "set" {
 		return
 	}
@@ -95,9 +94,8 @@ func (s *server) sendArchive(x *session, iq element, messages archive) string {
 		`%s</forwarded></result>`
 	queryID := html.EscapeString(iq.request().QueryID)
 	for _, m := range messages {
-		result := element{XMLName: xml.Name{Local: "message"}, From: iq.To, To: x.JID}
-		result.Inner = fmt.Sprintf(format, queryID, m.ID, m.Time.UTC().Format(time.RFC3339), m.Message)
-		s.send(x, result.XML())
+		result := fmt.Sprintf(format, queryID, m.ID, m.Time.UTC().Format(time.RFC3339), m.Message)
+		s.send(x, newStanza("message", "", iq.To, x.JID, result))
 	}
 	return `<fin xmlns="urn:xmpp:mam:2" complete="true"/>`
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"crypto/rand"
-	"encoding/xml"
 	"fmt"
 	"log"
 	"slices"
@@ -75,7 +74,7 @@ func (s *server) fromClient(x *session, e element) {
 	name := e.XMLName.Local
 	switch {
 	case name == "iq" && (e.To == account || e.To == domain || e.To == room):
-		s.answer(x, e)
+		s.handleIQ(x, e)
 	case name == "presence" && bare(e.To) == room:
 		s.setInRoom(x, e.Type == "")
 	case name == "message" && e.To == room && e.Type == "groupchat" && x.InRoom:
@@ -121,21 +120,18 @@ func nickname(account string) string { return strings.TrimSuffix(account, "@"+do
 // setInRoom lets a client join or leave the room. The library learns that from
 // the presence with the status 110.
 func (s *server) setInRoom(x *session, inRoom bool) {
-	account := bare(x.JID)
-	x.InRoom = inRoom
-	if inRoom {
-		s.Accounts[account].IsMember = true
-	}
 	const format = `<x xmlns="http://jabber.org/protocol/muc#user">` +
 		`<item affiliation="member" role="%s"/><status code="110"/><status code="210"/></x>`
-	presence := element{XMLName: xml.Name{Local: "presence"}, To: x.JID}
-	presence.From = room + "/" + nickname(account)
-	presence.Inner = fmt.Sprintf(format, "participant")
+	account := bare(x.JID)
+	occupant := room + "/" + nickname(account)
+	x.InRoom = inRoom
 	if !inRoom {
-		presence.Type = "unavailable"
-		presence.Inner = fmt.Sprintf(format, "none")
+		s.send(x, newStanza("presence", "unavailable", occupant, x.JID, fmt.Sprintf(format, "none")))
+		return
 	}
-	s.send(x, presence.XML())
+	s.Accounts[account].IsMember = true
+	s.send(x, newStanza("presence", "", occupant, x.JID, fmt.Sprintf(format, "participant")))
+	s.send(x, newStanza("message", "groupchat", room, x.JID, "<subject/>")) // ends the join
 }
 
 // say sends an occupant's message to the room's members.

@@ -132,11 +132,11 @@ func (x *session) write(format string, args ...any) {
 	x.conn.printf("%s", text)
 }
 
-// requestAck asks the client what it has received. Only the answer keeps its
+// requestAck asks the client what it has received. Only the reply keeps its
 // phone from ringing.
 func (x *session) requestAck() {
 	x.write(`<r xmlns="urn:xmpp:sm:3"/>`)
-	x.conn.expectAnswer()
+	x.conn.expectInput()
 }
 
 // acknowledge removes the stanzas up to the number h from the queue. It reports

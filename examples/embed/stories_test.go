@@ -148,6 +148,11 @@ func TestRoom(t *testing.T) {
 	play(t, func(t *testing.T, s *story) {
 		phone, laptop, nurse := s.phone(), s.connect("juliet", "laptop"), s.connect("nurse", "laptop")
 		s.write(nurse, join+line)
+		hasSubject := func(e *tree.Element) bool { return e.Find("subject") != nil }
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := nurse.Receive(ctx, hasSubject)
+		assert.NoError(t, err, "clients wait for the subject (XEP-0045 §7.2.15)")
 		assert.Equal(t, "error", s.set(phone, room, query), "she is no member yet")
 		phone.Close()
 		s.write(laptop, join+line)

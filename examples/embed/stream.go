@@ -44,6 +44,10 @@ func (e element) XML() pushhost.XML {
 	return text
 }
 
+func newStanza(name, typ, from, to, inner string) pushhost.XML {
+	return element{XMLName: xml.Name{Local: name}, Type: typ, From: from, To: to, Inner: inner}.XML()
+}
+
 func (e element) reply(typ, inner string) element {
 	return element{XMLName: e.XMLName, From: e.To, To: e.From, ID: e.ID, Type: typ, Inner: inner}
 }
@@ -84,7 +88,7 @@ type connection struct {
 	err error // why read has failed
 
 	account, password string // of the login
-	isAsked           bool   // set while the client owes an answer
+	isAsked           bool   // set while the client owes a reply
 }
 
 var errLoggedOut = errors.New("the client has ended its stream")
@@ -102,7 +106,7 @@ func (s *server) serve(conn net.Conn) {
 		}
 	}()
 	defer close(c.out)
-	c.expectAnswer() // limits the login
+	c.expectInput() // limits the login
 	if x := s.logIn(c); x != nil {
 		s.receive(x, c)
 	}
@@ -142,15 +146,15 @@ func (c *connection) printf(format string, args ...any) {
 	}
 }
 
-// expectAnswer lets read fail if the client stays silent for a minute.
-func (c *connection) expectAnswer() {
+// expectInput lets read fail if the client stays silent for a minute.
+func (c *connection) expectInput() {
 	if !c.isAsked {
 		c.isAsked = true
 		c.SetReadDeadline(time.Now().Add(time.Minute))
 	}
 }
 
-// heard undoes expectAnswer.
+// heard undoes expectInput.
 func (c *connection) heard() {
 	c.isAsked = false
 	c.SetReadDeadline(time.Time{})
@@ -191,8 +195,8 @@ func (s *server) logIn(c *connection) *session {
 	bound := `<bind ` + bind + `><jid>` + html.EscapeString(full.String()) + `</jid></bind>`
 	c.printf("%s", e.reply("result", bound).XML())
 	if c.read().XMLName.Local != "enable" {
-		c.printf(`<stream:error><policy-violation xmlns="urn:ietf:params:xml:ns:xmpp-streams"/>` +
-			`</stream:error>`)
+		c.printf(`<stream:error><policy-violation %[1]s/><text %[1]s>Enable XEP-0198 first.</text>`+
+			`</stream:error></stream:stream>`, `xmlns="urn:ietf:params:xml:ns:xmpp-streams"`)
 		return nil
 	}
 	return s.open(c, full.String())
