@@ -170,6 +170,28 @@ func TestStreamDoesNotFloodWeakService(t *testing.T) {
 	assert.Greater(t, got.sent, 40*1500*85/100)
 }
 
+func TestStreamKeepsWeakServiceBusy(t *testing.T) {
+	b := newBench(700 * ms)
+	b.capacity = 500
+	b.run(600, 15*time.Second)
+	assert.Greater(t, b.run(600, 30*time.Second).sent, 30*500*90/100)
+}
+
+// TestStreamRemembersLimit has a service that refuses what exceeds its limit.
+// The window must not forget that, and double again.
+func TestStreamRemembersLimit(t *testing.T) {
+	const limit = 200
+	b := newBench(200 * ms)
+	b.result = func(uint64) Result {
+		if len(b.flights) >= limit {
+			return Refused
+		}
+		return Accepted
+	}
+	b.run(1400, 5*time.Second)
+	assert.LessOrEqual(t, b.run(1400, 25*time.Second).mostInFlight, limit+limit/8)
+}
+
 func TestStreamRecovers(t *testing.T) {
 	for name, disturb := range map[string]func(b *bench){
 		"a longer way": func(b *bench) { b.trip = 600 * ms },

@@ -53,6 +53,8 @@ type crowd struct {
 	// since is the time of the latest call of relearn, or zero. The times of
 	// publishes that had begun earlier do not count.
 	since time.Time
+	// relearnAt is the earliest time for the next call of relearn.
+	relearnAt time.Time
 }
 
 // allowed returns how long a reply may take without shrinking the window.
@@ -77,7 +79,8 @@ const (
 
 	// mostStreamSlots is the limit for a stream.
 	mostStreamSlots = 4096
-	// relearnAfter is the least time between two calls of relearn.
+	// relearnAfter is the least time between two calls of relearn, and between
+	// an overload and the next call.
 	relearnAfter = 10 * time.Second
 )
 
@@ -159,6 +162,7 @@ func (w *window) count(now time.Time) {
 	}
 	if r.overloads > slots/32 || r.accepted <= slots/2 {
 		c.overloaded = true
+		c.relearnAt = now.Add(relearnAfter)
 		w.beginRound(slots-slots/4, now)
 		return
 	}
@@ -175,8 +179,8 @@ func (w *window) count(now time.Time) {
 		next = min(next, slots+slots/16)
 	}
 	isHeldBack := w.waiting > 0 && next <= slots+slots/8 && next < w.load.slots(average)
-	if isHeldBack && now.Sub(c.since) >= relearnAfter {
-		w.relearn(now)
+	if isHeldBack && !now.Before(c.relearnAt) {
+		w.relearn(average, now)
 		return
 	}
 	w.beginRound(min(next, max(w.crowdSlots(), w.streamSlots())), now)
@@ -184,11 +188,15 @@ func (w *window) count(now time.Time) {
 
 // relearn forgets what the service has shown. A stream does not end, so it
 // would otherwise suffer for ever from an overload that is over, or from a way
-// that has become longer. The window shrinks so far that the next publishes do
-// not wait in the service, and show its true round trip.
-func (w *window) relearn(now time.Time) {
-	w.crowd = crowd{size: w.crowd.size, since: now}
-	w.beginRound(w.slots()/4, now)
+// that has become longer. The argument average is that of the latest round.
+//
+// The window shrinks just so far that the next publishes do not wait in the
+// service, and show its true round trip. With fewer slots, an overloaded
+// service would stand idle.
+func (w *window) relearn(average time.Duration, now time.Time) {
+	busy := int(time.Duration(w.slots()) * w.crowd.trip / average)
+	w.crowd = crowd{size: w.crowd.size, since: now, relearnAt: now.Add(relearnAfter)}
+	w.beginRound(busy-busy/8, now)
 }
 
 // crowdSlots returns the most slots that are worth their risk for a crowd.
