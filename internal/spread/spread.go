@@ -15,9 +15,9 @@ import (
 
 const (
 	// firstRequests is the number of requests to a host that the first transport
-	// takes at a time. It is enough for a usual crowd, which thus needs only one
-	// connection if the server allows that.
-	firstRequests = 512
+	// takes at a time. It is enough for a usual crowd and the calls beside it.
+	// They thus need only one connection, if the server allows that.
+	firstRequests = 512 + 64
 	// copies is the number of transports that share the further requests. Of
 	// 4,096 requests, each gets fewer than the 100 that RFC 9113 §6.5.2
 	// recommends for a connection. They share evenly, so that their handshakes
