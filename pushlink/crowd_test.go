@@ -25,8 +25,7 @@ func TestCrowdTimes(t *testing.T) {
 
 // TestStreamTimes is like the test of the same name in package crowd.
 func TestStreamTimes(t *testing.T) {
-	crowds.SkipUnlessFull(t)
-	crowds.MeasureStreams(t, viaLink, crowds.Enable)
+	crowds.MeasureStreams(t, viaLink, crowds.Enable, crowds.Narrow)
 }
 
 // TestFeatureCosts is like the test of the same name in package crowd.

@@ -189,7 +189,7 @@ func TestStreamTimes(t *testing.T) {
 		return
 	}
 	// The pool of timers allows only one virtual time in a process.
-	stream := crowd.Streams(t)[0]
+	stream := crowd.Streams(t, crowd.Wide)[0]
 	const rounds, step = 3, 50 * time.Millisecond
 	phones := stream.PerSecond * crowd.StreamSeconds / rounds
 	perStep := stream.PerSecond / int(time.Second/step)

@@ -218,9 +218,9 @@ func TestFailuresAtPeak(t *testing.T) {
 // TestStreamFailures is like TestFailuresAtPeak, for steady streams. Each stream
 // goes on for a second after the failure. docs/figures.md has the command.
 func TestStreamFailures(t *testing.T) {
-	SkipUnlessFull(t)
+	testenv.Long(t)
 	testenv.Slow(t)
-	for _, s := range Streams(t) {
+	for _, s := range Streams(t, Narrow) {
 		const seconds = 16 // the backlog is gone by then
 		peak := s.PerSecond * seconds
 		n := peak + s.PerSecond

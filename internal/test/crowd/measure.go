@@ -20,8 +20,7 @@ import (
 var (
 	sizes = flag.String("crowd.phones", "2000", "the sizes of the crowds, separated by commas")
 	trips = flag.String("crowd.trips", "200ms", "the round trips, separated by commas")
-	// The default needs more slots than a crowd gets, and little processor time.
-	loads = flag.String("crowd.streams", "1400/400ms",
+	loads = flag.String("crowd.streams", "",
 		"the messages a second and the round trip of each stream, separated by commas")
 )
 
@@ -73,8 +72,19 @@ const (
 	MaxWait       = 500 * time.Millisecond
 )
 
-// Streams returns the streams of the flag.
-func Streams(t *testing.T) (list []Stream) {
+// These streams are for the gate, and take little processor time.
+var (
+	// Wide needs more slots than a crowd gets.
+	Wide = Stream{1400, 400 * time.Millisecond}
+	// Narrow needs more than the first 64 slots.
+	Narrow = Stream{180, 400 * time.Millisecond}
+)
+
+// Streams returns the streams of the flag, or else usual.
+func Streams(t *testing.T, usual Stream) (list []Stream) {
+	if *loads == "" {
+		return []Stream{usual}
+	}
 	for text := range strings.SplitSeq(*loads, ",") {
 		rate, trip, _ := strings.Cut(text, "/")
 		var s Stream
@@ -88,20 +98,12 @@ func Streams(t *testing.T) (list []Stream) {
 	return list
 }
 
-// SkipUnlessFull keeps a test of streams out of the gate, because each stream
-// takes some seconds.
-func SkipUnlessFull(t *testing.T) {
-	if !testenv.Full {
-		t.Skip("needs PUSH_TEST_FULL=1")
-	}
-}
-
 // MeasureStreams is like Measure, but logs how long the messages of each Stream
-// wait for their slots.
-func MeasureStreams(t *testing.T, setup Setup, enable func(int) string) {
+// wait for their slots. It passes usual to Streams.
+func MeasureStreams(t *testing.T, setup Setup, enable func(int) string, usual Stream) {
 	testenv.Long(t)
 	testenv.Slow(t)
-	for _, s := range Streams(t) {
+	for _, s := range Streams(t, usual) {
 		synctest.Test(t, func(t *testing.T) {
 			n := s.PerSecond * StreamSeconds
 			p := new(Phones)

@@ -52,14 +52,11 @@ func TestCrowdTimes(t *testing.T) {
 
 // TestStreamTimes is like TestCrowdTimes, for steady streams.
 func TestStreamTimes(t *testing.T) {
-	t.Run("Router", func(t *testing.T) { MeasureStreams(t, viaRouter, Enable) })
-	t.Run("others", func(t *testing.T) {
-		SkipUnlessFull(t)
-		t.Run("mellium", func(t *testing.T) { MeasureStreams(t, viaMellium, Enable) })
-		few := streams(100)
-		t.Run("webpush100", func(t *testing.T) { MeasureStreams(t, few.webPush, enableWebPush) })
-		t.Run("ownapp100", func(t *testing.T) { MeasureStreams(t, few.ownApp, Enable) })
-	})
+	t.Run("Router", func(t *testing.T) { MeasureStreams(t, viaRouter, Enable, Wide) })
+	t.Run("mellium", func(t *testing.T) { MeasureStreams(t, viaMellium, Enable, Narrow) })
+	few := streams(100)
+	t.Run("webpush100", func(t *testing.T) { MeasureStreams(t, few.webPush, enableWebPush, Narrow) })
+	t.Run("ownapp100", func(t *testing.T) { MeasureStreams(t, few.ownApp, Enable, Narrow) })
 }
 
 func configOf(p push.Publisher) push.Config {
