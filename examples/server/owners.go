@@ -145,7 +145,8 @@ func (s *Server) copyDevices(ctx context.Context, bare string) (string, error) {
 		return "", err
 	}
 	defer db.Close()
-	saved, err := sqlstore.Open(ctx, db, sqlstore.SQLite, &sqlstore.Options{Prefix: undoPrefix})
+	options := &sqlstore.Options{Prefix: undoPrefix, IgnoreTriggers: true}
+	saved, err := sqlstore.Open(ctx, db, sqlstore.SQLite, options)
 	if err != nil {
 		return "", err
 	}

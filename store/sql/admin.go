@@ -167,16 +167,9 @@ var _ push.DisabledLister = (*Store)(nil)
 
 // Disabled implements push.DisabledLister. Each call reads the whole table.
 func (s *Store) Disabled(ctx context.Context, limit int) (rs []push.Registration, err error) {
-	query := s.fillTables("SELECT " + columns + ` FROM {registrations} WHERE disabled <> 0
-		ORDER BY disabled DESC, account, service, node LIMIT $1`)
-	err = s.retry(ctx, func() error {
-		records, err := scan(s.db.QueryContext(ctx, query, max(limit, 0)))
-		rs = make([]push.Registration, len(records))
-		for i := range records {
-			rs[i] = records[i].Registration
-		}
-		return err
-	})
+	const query = "SELECT " + columns + ` FROM {registrations} WHERE disabled <> 0
+		ORDER BY disabled DESC, account, service, node LIMIT $1`
+	rs, err = s.queryRegistrations(ctx, query, max(limit, 0))
 	if err != nil {
 		return nil, fmt.Errorf("sqlstore: list disabled registrations: %w", err)
 	}

@@ -71,9 +71,9 @@ func BenchmarkAlertsToACrowd(b *testing.B) {
 }
 
 // BenchmarkLoginsWithNewSecrets is like BenchmarkLogins, but each login changes
-// the registration, and so runs a trigger. With SQLite, that takes half as much
-// processor time again as at d25e96ae. With PostgreSQL, the time is the same.
-// BenchmarkLogins takes 1% more allocations, and up to 8% more processor time.
+// the registration, and so runs a trigger. With SQLite, that takes 15 to 30% more
+// processor time than at d25e96ae. With PostgreSQL, the time is the same.
+// BenchmarkLogins takes 2% more allocations, and up to 8% more processor time.
 func BenchmarkLoginsWithNewSecrets(b *testing.B) {
 	const n = 10_000
 	withPhones(b, n, func(b *testing.B, d database) {

@@ -54,8 +54,11 @@ type Dialect struct {
 	// selectLog is a query for the rows that the log has got between the places
 	// $1 and $2. If some may have been trimmed, it adds a row with the tag 0.
 	selectLog string
-	// blockWriters, if set, is a statement that blocks other writers while
-	// Store.Replace replaces all rows.
+	// dropTriggers, if set, contains the statements of tx.pauseLog. PostgreSQL
+	// needs none, because its triggers stop logging a large change by themselves.
+	dropTriggers string
+	// blockWriters is a statement that blocks other writers while Store.Replace
+	// replaces all rows.
 	blockWriters string
 	// allowBulk, if set, is a statement that relaxes the time limits of a
 	// transaction that reads or writes a whole table.
@@ -87,6 +90,9 @@ type Dialect struct {
 // github.com/mattn/go-sqlite3.
 var SQLite *Dialect = &sqliteDialect
 
+// lockSQLite deletes nothing, but locks the database for other writers.
+const lockSQLite = "DELETE FROM {schema} WHERE 0"
+
 var sqliteDialect = Dialect{
 	name:          "sqlite",
 	parameterMark: "?",
@@ -94,16 +100,14 @@ var sqliteDialect = Dialect{
 	hasTable:      "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?1",
 	hasIndex: `SELECT count(*) FROM sqlite_master
 		WHERE type = 'index' AND name = ?1 AND tbl_name = ?2`,
-	// This statement deletes nothing, but locks the database for other writers.
-	// Its table has no triggers, which SQLite would compile for each call.
-	lockAccounts: "DELETE FROM {schema} WHERE 0",
-	triggers:     sqliteTriggers,
-	findTriggers: `SELECT iif(count(*) = 6, (SELECT schema_version FROM pragma_schema_version), 0)
-		FROM sqlite_master WHERE name IN (?1 || 'changes', ?1 || 'log_change',
-			?1 || 'log_change_body', ?1 || 'log_insert', ?1 || 'log_delete', ?1 || 'log_update')`,
-	findPlace: "SELECT coalesce(max(id), 0) FROM {changes}",
-	selectLog: `SELECT tag, enabled FROM {changes} WHERE id > $1 AND id <= $2
-		UNION ALL SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM {changes} WHERE id = $1)`,
+	lockAccounts: lockSQLite,
+	blockWriters: lockSQLite,
+	dropTriggers: `DROP TRIGGER {prefix}log_insert; DROP TRIGGER {prefix}log_update;
+		DROP TRIGGER {prefix}log_delete`,
+	triggers:          sqliteTriggers,
+	findTriggers:      sqliteFindTriggers,
+	findPlace:         sqliteFindPlace,
+	selectLog:         sqliteSelectLog,
 	equalOrNull:       "IS",
 	rowsPerInsert:     1,
 	maxTransactions:   1,
@@ -141,27 +145,10 @@ var postgresDialect = Dialect{
 		WHERE NOT pg_try_advisory_xact_lock(hashtextextended($1 || account, 0))`,
 	hasAdvisoryLocks: true,
 	triggers:         postgresTriggers,
-	findTriggers: `SELECT CASE WHEN count(*) = 3 THEN max(oid::bigint) ELSE 0 END
-		FROM pg_catalog.pg_trigger WHERE tgrelid = to_regclass($1::text || 'registrations')
-		AND tgfoid = to_regproc($1::text || 'log_change') AND tgenabled IN ('O', 'A')
-		AND has_table_privilege(to_regclass($1::text || 'changes'), 'SELECT')`,
-	// Transactions do not commit in the order of their numbers. So a place is a
-	// snapshot: all transactions before xmin had ended, none from xmax on had,
-	// and xip lists the running ones in between (see "Transaction ID and
-	// Snapshot Information Functions" in the manual). If xmax has gone back, a
-	// standby or a backup has replaced the server.
-	findPlace: "SELECT txid_current_snapshot()::text",
-	selectLog: `SELECT tag, enabled FROM {changes}
-		WHERE txid_visible_in_snapshot(txid, $2::text::txid_snapshot) AND (
-			txid BETWEEN txid_snapshot_xmax($1::text::txid_snapshot)
-				AND txid_snapshot_xmax($2::text::txid_snapshot)
-			OR txid = ANY (ARRAY(SELECT txid_snapshot_xip($1::text::txid_snapshot))))
-		UNION ALL SELECT 0, 0
-		FROM (SELECT $1::text::txid_snapshot AS earlier, $2::text::txid_snapshot AS later) AS places
-		WHERE txid_snapshot_xmax(later) < txid_snapshot_xmax(earlier)
-			OR (SELECT min(txid) FROM {changes})
-				BETWEEN txid_snapshot_xmin(earlier) + 1 AND txid_snapshot_xmax(later)`,
-	blockWriters: "LOCK TABLE {registrations}, {kept} IN SHARE ROW EXCLUSIVE MODE",
+	findTriggers:     postgresFindTriggers,
+	findPlace:        postgresFindPlace,
+	selectLog:        postgresSelectLog,
+	blockWriters:     "LOCK TABLE {registrations}, {kept} IN SHARE ROW EXCLUSIVE MODE",
 	// The times of a statement and of the transaction grow with the table, so
 	// they have no limit, as in pg_dump. The other limits still release the
 	// locks of a lost connection. transaction_timeout is new in PostgreSQL 17.

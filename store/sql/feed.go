@@ -11,6 +11,10 @@ import (
 
 // This file reads the log of changes, which triggers write (feed_triggers.go).
 //
+// A cursor is a position in that log. Changes finds the current position, and
+// returns the rows between the two (feed_queries.go). If it cannot know all of
+// them, it returns an entry with the tag 0, which stands for all accounts.
+//
 // An Engine calls Changes, which also removes the changed accounts from the
 // cache. If no Engine does that, List calls Changes itself.
 
@@ -22,12 +26,13 @@ func (s *Store) Changes(ctx context.Context,
 	cursor string) (entries []push.FeedEntry, next string, err error) {
 	s.feed.begin()
 	defer func() { s.feed.end(next) }()
-	var from, to logPosition
-	_, _ = fmt.Sscan(cursor, &from.triggers, &from.place) // otherwise all accounts have changed
+	from := parseCursor(cursor)
+	var to logPosition
 	err = s.retry(ctx, func() (err error) {
-		if to, err = s.readPosition(ctx); err == nil {
-			entries, err = s.readLog(ctx, from, to)
+		if to, err = s.readPosition(ctx); err != nil {
+			return err
 		}
+		entries, err = s.readLog(ctx, from, to)
 		return err
 	})
 	if err != nil {
@@ -42,18 +47,28 @@ func (s *Store) Changes(ctx context.Context,
 
 // A logPosition says how far the log has come. A cursor is its text.
 type logPosition struct {
-	// triggers is the result of Dialect.findTriggers, or 0 if they are missing.
+	// triggers identifies the triggers that write the log, or is 0 if they are
+	// missing. Between positions with different triggers, the log can have a gap.
 	triggers int64
 	// place is the result of Dialect.findPlace. If the triggers are missing, it
-	// is the current minute.
+	// is the current minute, so that the position changes once a minute.
 	place string
 }
 
 func (p logPosition) cursor() string { return fmt.Sprint(p.triggers, " ", p.place) }
 
+// parseCursor returns the position of a cursor. For any other text, it returns
+// the zero position, since which all accounts have changed.
+func parseCursor(cursor string) (p logPosition) {
+	if _, err := fmt.Sscan(cursor, &p.triggers, &p.place); err != nil {
+		return logPosition{}
+	}
+	return p
+}
+
 // readPosition returns the current position.
 func (s *Store) readPosition(ctx context.Context) (p logPosition, err error) {
-	if p.triggers, err = s.findTriggers(ctx); err != nil {
+	if p.triggers, err = s.findTriggers(ctx, s.db); err != nil {
 		return p, err
 	}
 	if p.triggers == 0 {
@@ -66,22 +81,17 @@ func (s *Store) readPosition(ctx context.Context) (p logPosition, err error) {
 
 // readLog returns the changes between two positions.
 func (s *Store) readLog(ctx context.Context, from, to logPosition) ([]push.FeedEntry, error) {
-	all := []push.FeedEntry{{}}
 	if from == to {
 		return nil, nil
 	}
+	allAccounts := push.FeedEntry{Tag: 0}
 	if from.triggers != to.triggers || to.triggers == 0 {
-		return all, nil
+		return []push.FeedEntry{allAccounts}, nil
 	}
-	rows, err := s.db.QueryContext(ctx, s.fillTables(s.dialect.selectLog), from.place, to.place)
-	if err != nil {
-		return nil, err
-	}
-	entries, err := collect(rows, func(e *push.FeedEntry) error {
-		return rows.Scan(&e.Tag, (*nanoTime)(&e.Enabled))
-	})
+	values := func(e *push.FeedEntry) []any { return []any{&e.Tag, (*nanoTime)(&e.Enabled)} }
+	entries, err := queryOnce(ctx, s, values, s.dialect.selectLog, from.place, to.place)
 	if len(entries) > 0 && s.garblesNames { // so the triggers can compute a wrong tag
-		return append(entries, all...), err
+		return append(entries, allAccounts), err
 	}
 	return entries, err
 }

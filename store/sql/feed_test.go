@@ -57,9 +57,10 @@ func (d database) insertPhones(tb testing.TB, first, last int) {
 // dropTriggers leaves the tables as an older release has made them.
 func (d database) dropTriggers(t *testing.T) {
 	statements := `DROP TRIGGER push_log_insert; DROP TRIGGER push_log_update;
-		DROP TRIGGER push_log_delete; DROP VIEW push_log_change; DROP TABLE push_changes`
+		DROP TRIGGER push_log_delete; DROP VIEW push_log_change; DROP TABLE push_changes;
+		DROP TABLE push_tag_weights`
 	if d.dialect == sqlstore.Postgres {
-		statements = "DROP FUNCTION push_log_change, push_tag CASCADE; DROP TABLE push_changes"
+		statements = "DROP FUNCTION push_log_change, push_tag CASCADE; DROP TABLE push_changes CASCADE"
 	}
 	d.exec(t, strings.ReplaceAll(statements, "push_", d.prefix))
 }
@@ -68,6 +69,7 @@ func TestTriggersComputeFeedTag(t *testing.T) {
 	names := []string{
 		"a", "jürgen@example.com", "朱丽叶@例子.中国", "o'neil😀@example.com",
 		strings.Repeat("𝔞", 120) + "@example.com",
+		strings.Repeat("x", sqlstore.MaxKey-len("push.example.net"+"phone")),
 	}
 	backends(t, func(t *testing.T, d database) {
 		s := d.fast().open(t, nil)
@@ -104,11 +106,7 @@ func TestWhichStatementsAreLogged(t *testing.T) {
 		} {
 			assert.Equal(t, tagsOf(account(0)), update(set), set)
 		}
-		if renamed := update("account = 'x'"); d.dialect == sqlstore.SQLite {
-			assert.ElementsMatch(t, tagsOf(account(0), "x"), renamed)
-		} else {
-			assert.Equal(t, []uint32{0}, renamed)
-		}
+		assert.Equal(t, []uint32{0}, update("account = 'x'"))
 	})
 }
 
@@ -138,6 +136,19 @@ func TestLateCommitIsLogged(t *testing.T) {
 	assert.Empty(t, changes())
 }
 
+// Another application has a role on the same server. With the log, it could test
+// whether an account has a device, and when that has logged in.
+func TestStrangerCannotReadTheLog(t *testing.T) {
+	d := newPostgres(t)
+	mustEnable(t, d.open(t, nil), registration(account(0), "phone", 0), 5)
+	stranger := d.asNewRole(t).handle(t)
+	var rows int
+	count := "SELECT count(*) FROM " + d.prefix
+	assert.ErrorContains(t, stranger.QueryRow(count+"changes").Scan(&rows), "42501")
+	require.NoError(t, stranger.QueryRow(count+"visible_changes").Scan(&rows))
+	assert.Zero(t, rows)
+}
+
 // A reader that keeps up gets each change, and one that is left behind learns
 // that it has missed some.
 func TestLogIsTrimmed(t *testing.T) {
@@ -163,8 +174,36 @@ func TestLogIsTrimmed(t *testing.T) {
 		d.exec(t, "DELETE FROM "+d.table())
 		tags := busy()
 		assert.Contains(t, tags, uint32(0))
-		assert.LessOrEqual(t, len(tags), 20_001)
+		assert.LessOrEqual(t, len(tags), 20_101)
 	})
+}
+
+// SQLite makes large changes without its triggers.
+func TestLogGoesOnAfterLargeChanges(t *testing.T) {
+	d := newSQLite(t).fast()
+	s := d.open(t, nil)
+	changes := follow(t, d.open(t, nil))
+	rs := make([]push.Registration, 600)
+	for i := range rs {
+		rs[i] = registration(account(i), "phone", 0)
+	}
+	assertLogs := func(i int) {
+		t.Helper()
+		require.NoError(t, s.Import(ctx, rs[i:i+1]))
+		assert.Equal(t, tagsOf(account(i)), changes())
+	}
+	tooLong := registration(strings.Repeat("x", sqlstore.MaxKey), "phone", 0)
+	require.ErrorIs(t, s.Import(ctx, append(rs, tooLong)), sqlstore.ErrTooLong)
+	assertLogs(0)
+
+	require.NoError(t, s.Import(ctx, rs[2:]))
+	assert.Equal(t, []uint32{0}, changes())
+	assertLogs(1)
+
+	_, err := s.Replace(ctx, newSQLite(t).fast().open(t, nil))
+	require.NoError(t, err)
+	assert.Equal(t, []uint32{0}, changes())
+	assertLogs(0)
 }
 
 func TestMissingTriggersAreNamedAndAdded(t *testing.T) {
@@ -201,7 +240,11 @@ func TestDroppedLogStopsNoChange(t *testing.T) {
 	backends(t, func(t *testing.T, d database) {
 		s := d.open(t, nil)
 		changes := follow(t, s)
-		d.exec(t, "DROP TABLE "+d.prefix+"changes")
+		drop := "DROP TABLE " + d.prefix + "changes"
+		if d.dialect == sqlstore.Postgres {
+			drop += " CASCADE"
+		}
+		d.exec(t, drop)
 		warning := logOf(func() { assert.Equal(t, []uint32{0}, changes()) })
 		assert.Contains(t, warning, "`pushstore migrate`")
 		mustEnable(t, s, registration(account(0), "phone", 0), 5)

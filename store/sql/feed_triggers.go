@@ -2,6 +2,7 @@ package sqlstore
 
 import (
 	"context"
+	"database/sql"
 	_ "embed"
 	"errors"
 	"fmt"
@@ -25,7 +26,7 @@ var (
 // the role needs the rights of the tables' owner.
 func (s *Store) AddTriggers(ctx context.Context) error {
 	err := s.retry(ctx, func() error {
-		if triggers, err := s.findTriggers(ctx); err != nil || triggers != 0 {
+		if triggers, err := s.findTriggers(ctx, s.db); err != nil || triggers != 0 {
 			return err
 		}
 		return s.addTriggers(ctx)
@@ -42,26 +43,42 @@ func (s *Store) addTriggers(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { t.close(err) }()
-	if lock := s.dialect.lockUpgrade; lock != "" {
-		if _, err := t.ExecContext(ctx, fillPrefix(lock, s.options.Prefix)); err != nil {
-			return err
-		}
-	}
-	// Another node may have added them in the meantime.
-	var triggers int64
-	row := t.QueryRowContext(ctx, s.dialect.findTriggers, s.options.Prefix)
-	if err := row.Scan(&triggers); err != nil || triggers != 0 {
+	if err := t.runScript(ctx, s.dialect.lockUpgrade); err != nil {
 		return err
 	}
-	if _, err := t.ExecContext(ctx, fillPrefix(s.dialect.triggers, s.options.Prefix)); err != nil {
+	// Another node may have added them in the meantime.
+	if triggers, err := s.findTriggers(ctx, t); err != nil || triggers != 0 {
+		return err
+	}
+	if err := t.runScript(ctx, s.dialect.triggers); err != nil {
 		return err
 	}
 	return t.Commit()
 }
 
+// pauseLog prepares t for changing many rows. With SQLite's triggers, that would
+// take three times as long, and need a temporary file as large as the table. So
+// pauseLog drops them, and Commit adds them again, which logs a change of all
+// accounts. No other transaction finds them missing.
+func (t *tx) pauseLog(ctx context.Context) error {
+	if t.s.dialect.dropTriggers == "" {
+		return nil
+	}
+	if triggers, err := t.s.findTriggers(ctx, t); err != nil || triggers == 0 {
+		return err
+	}
+	t.isLogPaused = true
+	return t.runScript(ctx, t.s.dialect.dropTriggers)
+}
+
+// A querier is a database or a transaction.
+type querier interface {
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
 // findTriggers returns the result of Dialect.findTriggers.
-func (s *Store) findTriggers(ctx context.Context) (triggers int64, err error) {
-	err = s.db.QueryRowContext(ctx, s.dialect.findTriggers, s.options.Prefix).Scan(&triggers)
+func (s *Store) findTriggers(ctx context.Context, q querier) (triggers int64, err error) {
+	err = q.QueryRowContext(ctx, s.dialect.findTriggers, s.options.Prefix).Scan(&triggers)
 	return triggers, err
 }
 

@@ -15,18 +15,11 @@ var _ push.NodeFinder = (*Store)(nil)
 // FindNodes implements push.NodeFinder. Each call can read the whole table.
 func (s *Store) FindNodes(ctx context.Context, prefix, suffix string,
 	limit int) (rs []push.Registration, err error) {
-	query := s.fillTables("SELECT " + columns + ` FROM {registrations}
+	const query = "SELECT " + columns + ` FROM {registrations}
 		WHERE lower(substr(node, 1, length($1))) = $1
-		AND lower(substr(node, length(node) - length($2) + 1)) = $2 LIMIT $3`)
-	args := []any{strings.Map(lowerASCII, prefix), strings.Map(lowerASCII, suffix), max(limit, 0)}
-	err = s.retry(ctx, func() error {
-		records, err := scan(s.db.QueryContext(ctx, query, args...))
-		rs = make([]push.Registration, len(records))
-		for i := range records {
-			rs[i] = records[i].Registration
-		}
-		return err
-	})
+		AND lower(substr(node, length(node) - length($2) + 1)) = $2 LIMIT $3`
+	rs, err = s.queryRegistrations(ctx, query,
+		strings.Map(lowerASCII, prefix), strings.Map(lowerASCII, suffix), max(limit, 0))
 	if isCharacterError(err) {
 		return nil, nil // the database cannot contain such a node
 	}

@@ -24,11 +24,8 @@ func (s *Store) Holders(ctx context.Context, k push.Key) (accounts []string, err
 		return nil, fmt.Errorf("sqlstore: Holders needs Options.IndexTokens: %w",
 			errors.ErrUnsupported)
 	}
-	query := s.fillTables(selectHolders)
-	err = s.retry(ctx, func() (err error) {
-		accounts, err = scanAccounts(s.db.QueryContext(ctx, query, k.Node, k.Service))
-		return err
-	})
+	values := func(account *string) []any { return []any{account} }
+	accounts, err = queryAll(ctx, s, values, selectHolders, k.Node, k.Service)
 	if isCharacterError(err) {
 		return nil, nil // the database cannot contain such a key
 	}
@@ -67,12 +64,10 @@ func (s *Store) indexTokens(ctx context.Context) (err error) {
 	}
 	// In PostgreSQL, IF NOT EXISTS does not see an index that another node is
 	// still building.
-	if lock := s.dialect.lockUpgrade; lock != "" {
-		if _, err := t.ExecContext(ctx, fillPrefix(lock, s.options.Prefix)); err != nil {
-			return err
-		}
+	if err := t.runScript(ctx, s.dialect.lockUpgrade); err != nil {
+		return err
 	}
-	if _, err := t.ExecContext(ctx, fillPrefix(createTokenIndex, s.options.Prefix)); err != nil {
+	if err := t.runScript(ctx, createTokenIndex); err != nil {
 		return err
 	}
 	return t.Commit()

@@ -72,9 +72,16 @@ func (s *Store) importAll(ctx context.Context, t *tx,
 	source iter.Seq2[push.Registration, error]) error {
 	query := upsert + " WHERE excluded.enabled > {registrations}.enabled"
 	enabled := never
+	count := 0
 	for r, err := range source {
 		if err != nil {
 			return err
+		}
+		count++
+		if count == page { // a small import should not outdate all accounts
+			if err := t.pauseLog(ctx); err != nil {
+				return err
+			}
 		}
 		if err := s.importOne(ctx, t, query, r); err != nil {
 			return fmt.Errorf("sqlstore: import %s: %w", r.Account, err)

@@ -1,6 +1,7 @@
 package sqlstore
 
 import (
+	"context"
 	"database/sql"
 	"database/sql/driver"
 	"fmt"
@@ -24,6 +25,8 @@ type row struct {
 	account string
 	push.Key
 }
+
+func (r *row) values() []any { return []any{&r.account, &r.Service, &r.Node} }
 
 // These are the columns of the table of registrations. A new column also needs
 // an element in record.values, and a migration for each dialect.
@@ -81,12 +84,36 @@ func scan(rows *sql.Rows, err error) ([]record, error) {
 	return collect(rows, func(r *record) error { return rows.Scan(r.values()...) })
 }
 
-// scanAccounts is like scan, for a query that returns only accounts.
-func scanAccounts(rows *sql.Rows, err error) ([]string, error) {
+// queryOnce runs a query outside of a transaction, and returns its rows. values
+// returns pointers to the places for the columns of a row.
+func queryOnce[T any](ctx context.Context, s *Store, values func(*T) []any,
+	query string, args ...any) ([]T, error) {
+	rows, err := s.db.QueryContext(ctx, s.fillTables(query), args...)
 	if err != nil {
 		return nil, err
 	}
-	return collect(rows, func(account *string) error { return rows.Scan(account) })
+	return collect(rows, func(row *T) error { return rows.Scan(values(row)...) })
+}
+
+// queryAll is like queryOnce, but tries again after a transient error.
+func queryAll[T any](ctx context.Context, s *Store, values func(*T) []any,
+	query string, args ...any) (all []T, err error) {
+	err = s.retry(ctx, func() (err error) {
+		all, err = queryOnce(ctx, s, values, query, args...)
+		return err
+	})
+	return all, err
+}
+
+// queryRegistrations runs a query for columns. It leaves the secrets out.
+func (s *Store) queryRegistrations(ctx context.Context, query string,
+	args ...any) ([]push.Registration, error) {
+	records, err := queryAll(ctx, s, (*record).values, query, args...)
+	rs := make([]push.Registration, len(records))
+	for i := range records {
+		rs[i] = records[i].Registration
+	}
+	return rs, err
 }
 
 // collect calls read with a new value for each row, and returns these values.

@@ -47,9 +47,10 @@ func (s *Store) PostReplies(ctx context.Context, process string, replies []byte)
 // TakeReplies implements push.Mailbox. Only an Engine calls it. It leaves out a
 // batch for which it lacks the key.
 func (s *Store) TakeReplies(ctx context.Context, process string) (batches [][]byte, err error) {
-	query := s.fillTables(fmt.Sprint("SELECT ", keptColumns, " FROM {kept} ",
-		"WHERE owner > $1 AND owner < $2 AND account = '' AND substr(owner, ", processAt, ") = $3"))
-	rows, err := s.keptRowsOnce(ctx, query, []any{repliesRecord, repliesRecord + afterDigits, process})
+	query := fmt.Sprint("SELECT ", keptColumns, " FROM {kept} ",
+		"WHERE owner > $1 AND owner < $2 AND account = '' AND substr(owner, ", processAt, ") = $3")
+	rows, err := queryOnce(ctx, s, (*keptRow).values, query,
+		repliesRecord, repliesRecord+afterDigits, process)
 	if err != nil {
 		return nil, fmt.Errorf("sqlstore: take replies: %w", err)
 	}

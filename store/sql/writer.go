@@ -468,7 +468,11 @@ func (s *Store) tryLockAccounts(ctx context.Context,
 	if err != nil {
 		return nil, err
 	}
-	return scanAccounts(query(ctx, s.dialect.lockAccounts, s.options.Prefix, string(list)))
+	rows, err := query(ctx, s.dialect.lockAccounts, s.options.Prefix, string(list))
+	if err != nil {
+		return nil, err
+	}
+	return collect(rows, func(account *string) error { return rows.Scan(account) })
 }
 
 // jobWithBadText returns the first job whose account contains characters that

@@ -1,28 +1,37 @@
--- Create everything in the schema of the registrations, and let the functions
--- look only there. Do not wait for a lock, because servers would wait behind it.
+-- These triggers log each change of a registration, whichever program makes it.
+-- Servers read the log to learn which accounts they must read again (feed.go).
+
+-- Create everything in the schema of the registrations.
 SELECT set_config('search_path', relnamespace::regnamespace || ', pg_temp', true)
 FROM pg_catalog.pg_class WHERE oid = '{prefix}registrations'::regclass;
+
+-- Do not wait long for a lock, because the servers would wait behind it.
 SET LOCAL lock_timeout = '100ms';
 
--- The log of changes has a row for each of the latest changes of a
--- registration. tag and enabled are the fields of push.FeedEntry.
+-- The log has a row for each of the latest changes. Instead of the name of the
+-- account, a row has its tag, which is a short hash (push.FeedTag).
 CREATE TABLE IF NOT EXISTS {prefix}changes (
-	txid    BIGINT NOT NULL, -- the transaction
-	tag     INT    NOT NULL, -- stands for the account; 0 stands for all
-	enabled BIGINT NOT NULL  -- the new time of the enable, or 0
+	txid    BIGINT NOT NULL, -- the transaction that has made the change
+	tag     INT    NOT NULL, -- 0 means that any account may have changed
+	enabled BIGINT NOT NULL  -- the new time of the enable, or 0 if it is not new
 );
-INSERT INTO {prefix}changes (txid, tag, enabled) VALUES (0, 0, 0); -- nothing is trimmed yet
 CREATE INDEX IF NOT EXISTS {prefix}changes_txid ON {prefix}changes (txid);
-ALTER TABLE {prefix}changes REPLICA IDENTITY FULL; -- in case it is published
-GRANT SELECT ON {prefix}changes TO PUBLIC;
 
--- The tag is a hash of the account's characters, as in push.FeedTag.
+-- Without this, logical replication would refuse a DELETE from the log.
+ALTER TABLE {prefix}changes REPLICA IDENTITY FULL;
+
+-- If the log begins later than a server's last look at it, the server must
+-- assume that it has missed trimmed rows. So a new log begins at transaction 0.
+INSERT INTO {prefix}changes (txid, tag, enabled) VALUES (0, 0, 0);
+
+-- This function computes the tag of an account.
 CREATE OR REPLACE FUNCTION {prefix}tag(account TEXT) RETURNS INT LANGUAGE plpgsql AS $$
 DECLARE
 	hash BIGINT = 0;
 BEGIN
+	-- In other encodings, only printable ASCII surely has the numbers of Unicode.
 	IF getdatabaseencoding() <> 'UTF8' AND account !~ '^[ -~]*$' THEN
-		RETURN 0; -- the characters have other numbers here
+		RETURN 0;
 	END IF;
 	FOR i IN 1 .. length(account) LOOP
 		hash = (hash * 1000003 + ascii(substr(account, i, 1))) % 16777213;
@@ -30,23 +39,31 @@ BEGIN
 	RETURN hash + 1;
 END $$;
 
--- This function runs with its owner's rights, so servers need none for the log.
+-- Remove the triggers that may be left, because all three are created below.
 DROP FUNCTION IF EXISTS {prefix}log_change CASCADE;
+
+-- This function logs a change. It runs with its owner's rights, so servers need
+-- no right to write the log. OLD is null for an INSERT, and NEW for a DELETE.
 CREATE FUNCTION {prefix}log_change() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path FROM CURRENT AS $$
 DECLARE
-	-- The setting counts the changes that this transaction has logged.
+	-- A transaction logs this many changes, and then one row for all the rest.
+	max_logged CONSTANT INT = 10000;
+	-- It counts them in a setting, which is null or empty at first.
 	logged INT = coalesce(nullif(current_setting('{prefix}.logged', true), ''), '0');
 	tag INT;
 	enabled BIGINT = 0;
 BEGIN
-	IF logged > 10000 OR to_regclass('{prefix}changes') IS NULL THEN
+	IF logged > max_logged THEN
 		RETURN NULL;
+	END IF;
+	IF to_regclass('{prefix}changes') IS NULL THEN
+		RETURN NULL; -- somebody has dropped the log, which must not stop changes
 	END IF;
 	PERFORM set_config('{prefix}.logged', (logged + 1)::text, true);
 
-	IF logged = 10000 OR TG_OP = 'TRUNCATE' OR OLD.account <> NEW.account THEN
-		tag = 0; -- all accounts may have changed
+	IF logged = max_logged OR TG_OP = 'TRUNCATE' OR OLD.account <> NEW.account THEN
+		tag = 0; -- the change concerns more than one account
 	ELSE
 		tag = {prefix}tag(coalesce(NEW.account, OLD.account));
 	END IF;
@@ -55,7 +72,8 @@ BEGIN
 	END IF;
 	INSERT INTO {prefix}changes VALUES (txid_current(), tag, enabled);
 
-	-- Now and then, trim the log to 20,000 rows of finished transactions.
+	-- Now and then, trim the log. Keep the rows since the oldest transaction that
+	-- still runs, and 20,000 rows before those.
 	IF random() < 0.001 THEN
 		DELETE FROM {prefix}changes WHERE txid < (
 			SELECT txid FROM {prefix}changes
@@ -72,9 +90,20 @@ FOR EACH ROW EXECUTE FUNCTION {prefix}log_change();
 CREATE TRIGGER {prefix}log_truncate AFTER TRUNCATE ON {prefix}registrations
 EXECUTE FUNCTION {prefix}log_change();
 
--- Counters and times change often, and do not decide who is notified.
+-- Only these columns count. The others change often, and do not decide who is
+-- notified.
 CREATE TRIGGER {prefix}log_update AFTER UPDATE ON {prefix}registrations FOR EACH ROW
 WHEN ((OLD.account, OLD.service, OLD.node, OLD.options, OLD.wishes, OLD.client, OLD.disabled)
 	IS DISTINCT FROM
 	(NEW.account, NEW.service, NEW.node, NEW.options, NEW.wishes, NEW.client, NEW.disabled))
 EXECUTE FUNCTION {prefix}log_change();
+
+-- Servers read the log through this view, so they need no right of their own.
+-- Whoever guesses an account can compute its tag. So the view is empty for a
+-- role that may not read the table with the triggers above.
+CREATE OR REPLACE VIEW {prefix}visible_changes AS
+SELECT txid, tag, enabled FROM {prefix}changes
+WHERE EXISTS (
+	SELECT FROM pg_catalog.pg_trigger
+	WHERE tgfoid = '{prefix}log_change'::regproc AND has_table_privilege(tgrelid, 'SELECT'));
+GRANT SELECT ON {prefix}visible_changes TO PUBLIC;
