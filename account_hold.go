@@ -23,23 +23,33 @@ import (
 const (
 	// maxHold limits the wait, because the other process may run for good.
 	maxHold = 5 * time.Minute
-	// maxCallHold is that limit for a call or its end. It is enough to read the
-	// state of a process that has just ended.
+	// maxCallHold is that limit for a call or its silent end. It is enough to
+	// read the state of a process that has just ended.
 	maxCallHold = 500 * time.Millisecond
 )
 
 // handleHeld is like Handle, for an event with restored stanzas. It holds their
 // notifications back, unless they join an alert that is due anyway.
 func (a *accountState) handleHeld(ev Event, f Facts, d *Decision) {
-	var due []Key
+	var due, heldCalls []Key
 	for _, r := range a.regs {
-		if r.hasWaitingAlert() && r.heldUntil() <= toInstant(f.Now) {
+		isHeld := r.heldUntil() > toInstant(f.Now)
+		switch {
+		case !isHeld && r.hasWaitingAlert():
 			due = append(due, r.Key)
+		case isHeld && r.waitingClass() == ClassUrgent:
+			heldCalls = append(heldCalls, r.Key)
 		}
 	}
 	a.Handle(ev, f, d)
 	for _, v := range d.Verdicts {
 		if r := a.find(v.Key); r != nil && v.Notify && !slices.Contains(due, v.Key) {
+			r.beginHold(f.Now)
+		}
+	}
+	// The end of a call has no Verdict that notifies, but it changes the limit.
+	for _, k := range heldCalls {
+		if r := a.find(k); r != nil && r.waitingClass() < ClassUrgent {
 			r.beginHold(f.Now)
 		}
 	}
@@ -62,7 +72,8 @@ func (r *registration) hasWaitingAlert() bool {
 // beginHold holds r's waiting notification back.
 func (r *registration) beginHold(now time.Time) {
 	limit := maxHold
-	if r.pace.Waiting().HasCall() {
+	// A missed call is important, and stays in the queue as long as a message.
+	if r.pace.Waiting().HasCall() && r.waitingClass() != ClassImportant {
 		limit = maxCallHold
 	}
 	r.ensureRare().heldUntil = toInstant(now.Add(limit))
