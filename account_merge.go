@@ -26,6 +26,9 @@ func (a *accountState) deriveHashKey(seed seen.Key) {
 //
 // If both states have hashes, and their keys differ, adopt takes only the
 // pending notifications. Later events cannot withdraw these.
+//
+// Limit: The counts of echoes begin anew, and a disabled device can be tried once
+// more.
 func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mustRead bool) {
 	if old.hashKey != (seen.Key{}) && !a.usesHashKey() {
 		a.hashKey = old.hashKey
@@ -50,9 +53,11 @@ func (a *accountState) adopt(old *accountState, now time.Time, eff *Effects) (mu
 			o.markConnected()
 			o.resetUnread()
 		}
+		r.stale = r.stale || o.stale
 		if hasSameKey {
 			r.dropCovered(o, eff)
 			r.adoptMemory(o, a.policy, eff)
+			a.adoptAlerts(r, o)
 		}
 		if hasSameKey || o.hasWaiting() {
 			r.unread += o.unread
@@ -120,6 +125,15 @@ func (r *registration) adoptMemory(o *registration, p *Policy, eff *Effects) {
 	}
 	r.notified = o.notified
 	r.deliveries.Prepend(&o.deliveries)
+}
+
+// adoptAlerts continues the intervals of Policy.ChatInterval that o has begun,
+// unless the user may have ended them by using the device at this process.
+func (a *accountState) adoptAlerts(r, o *registration) {
+	wasConnected := a.isConnected(r) || r.disconnectedAt != 0
+	if !wasConnected && !o.alerts().IsEmpty() {
+		r.ensureRare().alerts.Prepend(o.alerts())
+	}
 }
 
 // adoptPending moves what is still to be sent from o to r.

@@ -14,7 +14,7 @@ import (
 // unsent at first. Once it is sent, it holds its chat back for an interval.
 //
 // Most devices have no alerts. So a nil *Alerts counts as empty, except in
-// Ration and Code.
+// Ration, Prepend and Code.
 type Alerts struct {
 	list []alert // oldest first
 }
@@ -71,6 +71,11 @@ func (a *Alerts) Ration(r Request, interval time.Duration, now time.Time) (until
 
 // IsEmpty reports whether a has no alert, sent or unsent.
 func (a *Alerts) IsEmpty() bool { return a == nil || len(a.list) == 0 }
+
+// Prepend puts the alerts of older before those of a.
+func (a *Alerts) Prepend(older *Alerts) {
+	a.list = newest(slices.Concat(older.list, a.list), maxAlerts)
+}
 
 // MarkSent begins the intervals of the unsent alerts. Call it when a
 // notification that alerts the user is sent.

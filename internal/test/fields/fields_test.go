@@ -21,7 +21,8 @@ import (
 
 // lists has a line for each such function: the struct, the function, and the
 // fields that the function leaves out on purpose. A name begins with its folder
-// and a colon, unless it is in the root package.
+// and a colon, unless it is in the root package. A merge has the name of its source
+// in parentheses, and must select each field of that variable.
 const lists = `
 Answers       Answers.None
 Answers       Answers.clone
@@ -40,15 +41,15 @@ Reply         trace:Writer.Reply
 Reply         trace:readPublish
 rareState     registration.pruneRare countFrom
 
-accountState  accountState.adopt name lastClaimSeq chatChanges loaded
+accountState  accountState.adopt(old) name policy sessions rare lastClaimSeq chatChanges loaded
 rareAccount   accountState.Interrupted prepared closedBeforeLoad
-chatMemory    accountState.adoptChats answers
-registration  accountState.adopt Options Wishes Client enabled succeeded retriedAt barred
-rareState     accountState.adopt health countFrom failure
+chatMemory    accountState.adoptChats(old) answers
+registration  accountState.adopt(o) Options Wishes Client enabled succeeded retriedAt disconnectedAt keyOnly barred rare
+rareState     accountState.adopt(o) health countFrom failure series heldUntil
 
 internal/pace:batch           internal/pace:batch.merge session noRetry
 internal/pace:batch           internal/pace:Codec.Orphan
-internal/pace:Pacer           internal/pace:Pacer.Inherit wantedUntil senders textCuts delayEnded
+internal/pace:Pacer           internal/pace:Pacer.Inherit(moved) throttle wantedUntil senders priority ring withoutText textCuts delayEnded
 internal/chats:Memory         internal/chats:Memory.Adopt
 internal/chats:Memory         internal/chats:Memory.Code
 internal/chats:Memory         internal/chats:Memory.IsEmpty
@@ -161,6 +162,7 @@ func check(t *testing.T, typ, function string, except []string) {
 		t.Errorf("there is no struct %s; %s", typ, hint)
 		return
 	}
+	function, from, _ := strings.Cut(strings.TrimSuffix(function, ")"), "(")
 	dir, name := split(function)
 	p := load(t, dir)
 	decl := p.functions[name]
@@ -169,7 +171,7 @@ func check(t *testing.T, typ, function string, except []string) {
 		return
 	}
 	words := make(map[string]bool)
-	p.addWords(words, decl, helperDepth)
+	p.addWords(words, decl, from, helperDepth)
 	for _, f := range fields {
 		isVisible := dir == typeDir || token.IsExported(f.name)
 		if !isVisible || words[fold(f.name)] || slices.Contains(except, f.name) {
@@ -275,14 +277,19 @@ const helperDepth = 2
 var word = regexp.MustCompile(`\w+`)
 
 // addWords adds the fields that a function selects or sets, and the words of
-// its SQL. It does the same for the unexported functions that it calls.
-func (p *source) addWords(words map[string]bool, decl *ast.FuncDecl, depth int) {
+// its SQL. It does the same for the unexported functions that it calls. If
+// from is not empty, only the selections from variables of that name count.
+func (p *source) addWords(words map[string]bool, decl *ast.FuncDecl, from string, depth int) {
 	for n := range ast.Preorder(decl.Body) {
 		switch n := n.(type) {
 		case *ast.SelectorExpr:
-			words[fold(n.Sel.Name)] = true
+			if from == "" || types.ExprString(n.X) == from {
+				words[fold(n.Sel.Name)] = true
+			}
 		case *ast.KeyValueExpr:
-			words[fold(lastName(n.Key))] = true
+			if from == "" {
+				words[fold(lastName(n.Key))] = true
+			}
 		case *ast.BasicLit:
 			for _, w := range word.FindAllString(n.Value, -1) {
 				words[fold(w)] = true
@@ -294,7 +301,7 @@ func (p *source) addWords(words map[string]bool, decl *ast.FuncDecl, depth int) 
 			}
 			for _, helper := range p.functions {
 				if helper.Name.Name == called {
-					p.addWords(words, helper, depth-1)
+					p.addWords(words, helper, from, depth-1)
 				}
 			}
 		}
