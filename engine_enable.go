@@ -115,6 +115,11 @@ func (j *enableJob) run(ctx context.Context, e *Engine, _ string) (err error) {
 	j.before.generation = e.feed.generation.Load()
 	j.before.registrations, err = e.storeRegistration(read, &j.registration, j.resource)
 	j.before.unreadable = read.Omitted()
+	if err == nil {
+		// Only this job can load an account before the Lease has begun. A phone
+		// call that is in line behind the request ends ctx; see waiter.await.
+		e.handover.AwaitSeed(ctx)
+	}
 	return err
 }
 

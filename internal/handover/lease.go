@@ -69,9 +69,9 @@ func (h *Handover[A]) Seed() *seen.Key { return h.seed.Load() }
 // maxSeedWait limits AwaitSeed.
 const maxSeedWait = 200 * time.Millisecond
 
-// AwaitSeed waits for the first call of Begin, because no other process could
-// compare the hashes that the owner makes without the Seed. Once a call has
-// waited for maxSeedWait, no further one waits.
+// AwaitSeed waits for the first call of Begin, or until ctx ends. No other process
+// could compare the hashes that the owner makes without the Seed. Once a caller
+// has waited for maxSeedWait, no further one waits.
 func (h *Handover[A]) AwaitSeed(ctx context.Context) {
 	if h.cfg.Lease == nil || h.hasBegun.Load() || h.seedIsDue.IsSet() {
 		return

@@ -131,6 +131,10 @@ func (l *lease) Renew(ctx context.Context) (status push.LeaseStatus, err error) 
 
 // begin is the first renewal. The Engine's events wait for it, so it leaves the
 // storing of a new seed to the next one.
+//
+// Limit: If two processes begin on a new database within half a second, their
+// seeds differ for that time. A phone that logs in meanwhile can ring again in a
+// later rolling update.
 func (l *lease) begin(ctx context.Context) (push.LeaseStatus, error) {
 	filled, err := l.s.filledShelves(ctx)
 	if err != nil {
