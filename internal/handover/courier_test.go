@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -104,6 +105,21 @@ func TestRepliesCrossOver(t *testing.T) {
 		assert.Equal(o, []relay.Reply{other}, b.replies())
 		pass(time.Hour)
 		assert.Equal(o, calls{"post", "post", "take", "take"}, o.took())
+	})
+}
+
+func TestRepliesForTwoProcessesArePostedApart(t *testing.T) {
+	exchange(t, func(o *postOffice, a, b *peer) {
+		third := o.start()
+		for slices.Contains([]string{a.exchange.Tag(), b.exchange.Tag()}, third.exchange.Tag()) {
+			third = o.start()
+		}
+		forA, forB := a.publish(), b.publish()
+		third.exchange.Pass(forA)
+		third.exchange.Pass(forB)
+		pass(250 * ms)
+		assert.Equal(o, []relay.Reply{forA}, a.replies())
+		assert.Equal(o, []relay.Reply{forB}, b.replies())
 	})
 }
 
@@ -230,7 +246,8 @@ func TestCrowdOfRepliesArrives(t *testing.T) {
 			}
 			pass(second)
 		}
-		assert.Len(o, a.replies(), 16_000)
+		pass(second) // a call that just misses a batch is followed by a longer pause
+		assert.Equal(o, 16_000, len(a.replies()))
 	})
 }
 

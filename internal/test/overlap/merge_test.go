@@ -312,3 +312,81 @@ func TestDeviceOfTheOldProcessRings(t *testing.T) {
 		assert.Len(s, s.published(time.Second), 2)
 	})
 }
+
+// Juliet uses her phone at the new process, before that takes over.
+func TestUsedPhoneGetsNoChatIntervalByAMerge(t *testing.T) {
+	for _, leavesFirst := range []bool{false, true} {
+		play(t, func(s *site) {
+			s.config.Policy.ChatInterval = time.Hour
+			old, next := s.start().withQueue(), s.start()
+			old.raise(s.archived(romeo, "1"))
+			next.connectPhone()
+			next.raise(push.SessionActive{Session: phoneSession})
+			if leavesFirst {
+				next.raise(push.SessionClose{Session: phoneSession})
+			}
+			old.stop()
+			s.published(time.Minute)
+			next.raise(push.SessionClose{Session: phoneSession}, s.archived(romeo, "2"))
+			rings := s.published(time.Minute)
+			require.Len(s, rings, 1)
+			assert.Equal(s, push.ClassImportant, rings[0].Class, leavesFirst)
+		})
+	}
+}
+
+// The phone has logged out at the old process, so its badge goes on counting.
+func TestBadgeOfALoggedOutPhoneOutlastsAMerge(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start().withQueue(), s.start()
+		old.connectPhone()
+		old.raise(push.SessionClose{Session: phoneSession})
+		time.Sleep(time.Minute)
+		old.raise(s.archived(romeo, "1"))
+		next.raise(s.archived(tybalt, "2"))
+		old.stop()
+		s.published(12 * time.Hour)
+		next.raise(s.archived(romeo, "3"))
+		rings := s.published(time.Minute)
+		require.Len(s, rings, 1)
+		assert.Equal(s, 3, rings[0].Unread)
+	})
+}
+
+// The new process has not heard of the tablet, and has nothing else to send.
+func TestAlertForAnUnknownDeviceIsSent(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		next.raise(s.archived(tybalt, "1"))
+		s.published(time.Minute)
+		_, err := s.db.Remove(s.Context(), juliet, phoneKey)
+		require.NoError(s, err)
+		tablet := push.Key{Service: phoneKey.Service, Node: "tablet"}
+		old.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: tablet})
+		s.fail()
+		old.raise(s.archived(romeo, "2"))
+		old.stop()
+		s.repair()
+		assert.Len(s, s.published(time.Minute), 1)
+	})
+}
+
+// The phone has rung at both processes, and has come back to the new one without
+// acknowledging anything. So it rings once more, which the old one cannot know.
+func TestRepeatOutlastsAMerge(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start().withQueue(), s.start()
+		old.raise(s.archived(romeo, "1"))
+		queue := []push.Stanza{s.stanza(romeo, juliet, "1", text)}
+		next.connectPhone()
+		next.raise(push.HibernationStart{Session: phoneSession, Stanzas: queue})
+		require.Len(s, s.published(time.Minute), 2)
+		s.fail()
+		next.raise(push.HibernationEnd{Session: phoneSession},
+			push.HibernationStart{Session: phoneSession, Stanzas: queue})
+		old.stop()
+		time.Sleep(time.Second)
+		s.repair()
+		assert.Len(s, s.published(time.Hour), 1)
+	})
+}

@@ -262,14 +262,82 @@ func TestPhoneThatLoggedInBeforeTheLeaseRingsOnce(t *testing.T) {
 	}
 }
 
-func TestSlowLeaseHardlyDelaysTheFirstCall(t *testing.T) {
+// The call for Juliet's phone is in line behind the request of her tablet.
+func TestSlowLeaseDelaysNoCall(t *testing.T) {
 	play(t, func(s *site) {
 		s.leaser = slowLeaser{s.db, time.Second}
-		began := time.Now()
-		ph := s.launch().login()
-		ph.Disconnected()
-		ph.gets("1", call)
-		assert.Len(s, s.published(time.Until(began.Add(300*time.Millisecond))), 1)
-		time.Sleep(time.Minute) // until the Lease has begun
+		p := s.launch()
+		tablet := push.Key{Service: phoneKey.Service, Node: "tablet"}
+		session := push.SessionID{Account: juliet, ID: "tablet"}
+		p.Raise(push.SessionOpen{Session: session, JID: juliet + "/tablet"})
+		p.Raise(push.PushEnable{Session: session, Key: tablet})
+		time.Sleep(50 * time.Millisecond)
+		p.Message(juliet, "1", message(romeo, juliet, "1", call))
+		assert.NotEmpty(s, s.published(time.Millisecond))
+		p.stop()
+		time.Sleep(time.Minute) // until the Lease has returned
 	})
+}
+
+func TestEndedCallRingsNoMore(t *testing.T) {
+	for _, queue := range [][]string{{call, callEnd}, {call, callEnd, text}} {
+		play(t, func(s *site) {
+			ph := s.start().sleeper()
+			for i, payload := range queue {
+				ph.gets(fmt.Sprint(i), payload)
+				time.Sleep(5 * time.Second)
+			}
+			s.published(time.Hour)
+			ph.move(s.start(), time.Minute)
+			assert.Empty(s, s.published(10*time.Minute), queue)
+		})
+	}
+}
+
+// The old process has rung for the call, and finds its end in the queue.
+func TestEndOfACallShortensNoHoldOfAMessage(t *testing.T) {
+	play(t, func(s *site) {
+		old, next := s.start(), s.start()
+		ph := old.sleeper()
+		ph.gets("1", call)
+		time.Sleep(time.Second)
+		ph.continueAt(next)
+		time.Sleep(time.Second)
+		ph.gets("2", callEnd)
+		ph.gets("3", text)
+		s.published(10 * time.Second)
+		ph.move(old, time.Minute)
+		for _, n := range s.published(10 * time.Minute) {
+			assert.Equal(s, push.ClassPlain, n.Class)
+		}
+	})
+}
+
+func TestChatIntervalOutlastsAMove(t *testing.T) {
+	for _, lead := range leads {
+		play(t, func(s *site) {
+			s.config.Policy.ChatInterval = 2 * time.Hour
+			ph := s.start().sleeper()
+			ph.move(s.start(), lead)
+			require.Empty(s, s.published(time.Minute), lead)
+			ph.gets("new", text)
+			updates := s.published(time.Second)
+			require.Len(s, updates, 1, lead)
+			assert.Equal(s, push.ClassPlain, updates[0].Class, lead)
+		})
+	}
+}
+
+// The phone shows a message that Juliet has read elsewhere. So any stanza wakes it.
+func TestOutdatedAlertIsKnownAfterAMove(t *testing.T) {
+	for _, lead := range leads {
+		play(t, func(s *site) {
+			ph := s.start().sleeper()
+			ph.at.raise(push.Displayed{Account: juliet, Chat: romeo, UpTo: "old"})
+			ph.move(s.start(), lead)
+			require.Empty(s, s.published(time.Minute), lead)
+			ph.ToClient(pushhost.XML(`<presence from="romeo@example.net/a"/>`))
+			assert.Len(s, s.published(10*time.Minute), 1, lead)
+		})
+	}
 }

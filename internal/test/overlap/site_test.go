@@ -132,6 +132,7 @@ const (
 	text = `<body>Hi</body>`
 	call = `<propose xmlns="urn:xmpp:jingle-message:0" id="c">` +
 		`<description xmlns="urn:xmpp:jingle:apps:rtp:1" media="audio"/></propose>`
+	callEnd = `<retract xmlns="urn:xmpp:jingle-message:0" id="c"/>`
 )
 
 // message returns an archived message.
