@@ -14,7 +14,9 @@ import "time"
 // its badge would only grow. No Store has that difference, so the account must
 // stay even while nothing is unread.
 //
-// Limit: The count starts again after that time, and can do so after a restart.
+// Limit: The count starts again after that time. It can also do so after a
+// restart, or if the Store was too busy for a read at the logout; see
+// Engine.storeLogins.
 
 // noteAbsence is called when the session s has ended. Its user may have read
 // messages there without a marker, so other devices count only the later ones.

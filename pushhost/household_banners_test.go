@@ -51,6 +51,24 @@ func TestZeroAfterRetraction(t *testing.T) {
 	}
 }
 
+// Soon after a logout, the older message still counts, so no app gets a zero.
+func TestCountAfterRetraction(t *testing.T) {
+	for _, app := range []string{asSiskin, asPlainApp} {
+		inHousehold(t, push.Config{}, app, func(h *household) {
+			h.desk.Close()
+			h.phone.Close()
+			h.toPhone("nurse", "1", `<body>Madam!</body>`)
+			h.after(time.Hour)
+			h.toPhone("romeo", "2", `<body>Hi</body>`)
+			require.Equal(h, "important", h.kinds(time.Minute))
+			h.toPhone("romeo", "3", `<retract xmlns="urn:xmpp:message-retract:1" id="2"/>`)
+			sent := h.after(time.Minute)
+			require.Len(h, sent, 1)
+			require.Equal(h, 1, sent[0].Unread)
+		})
+	}
+}
+
 // ejabberd's notices of removed lines have no ID, but are not copies.
 // The push service is busy, so the alerts still wait when the notices arrive.
 func TestRemovalsWithoutIDs(t *testing.T) {

@@ -571,9 +571,8 @@ func BenchmarkServices(b *testing.B) {
 	}
 }
 
-// BenchmarkMemory measures the memory for idle accounts and sessions.
-// With -benchtime 1x, an idle account without a session takes none in the
-// Engine. With one device, it takes 517 bytes in a MemoryStore.
+// BenchmarkMemory measures the memory for accounts whose phone has logged out or
+// is asleep. Run it with -benchtime 1x.
 func BenchmarkMemory(b *testing.B) {
 	ctx := context.Background()
 	do := func(b *testing.B, e *Engine, evs ...Event) {
@@ -583,8 +582,8 @@ func BenchmarkMemory(b *testing.B) {
 			}
 		}
 	}
-	b.Run("accounts=1000000/registrations=1", func(b *testing.B) {
-		const accounts = 1_000_000
+	b.Run("accounts=100000/state=logged-out", func(b *testing.B) {
+		const accounts = 100_000
 		for range b.N {
 			names := users(accounts)
 			empty := testenv.Heap()
@@ -598,8 +597,7 @@ func BenchmarkMemory(b *testing.B) {
 				}, SessionClose{Session: s})
 			}
 			all := testenv.Heap()
-			runtime.KeepAlive(e)
-			e = nil
+			require.NoError(b, e.Close(ctx)) // or its timers would keep the accounts
 			stored := testenv.Heap()
 			b.ReportMetric(float64(stored-empty)/accounts, "store-B/account")
 			b.ReportMetric(float64(all-stored)/accounts, "engine-B/account")
