@@ -133,7 +133,7 @@ func TestRegistrationCounts(t *testing.T) {
 func TestRevivalChooses(t *testing.T) {
 	disabled := Health{Disabled: newYear, Cause: "forbidden"}
 	for r, want := range map[Revival]bool{
-		{Service: phone.Service}:                                     true,
+		{Service: phone.Service}: true,
 		{Service: phone.Service, Cause: "forbidden", Since: newYear}: true,
 		{Service: "push.example.org"}:                                false,
 		{Service: phone.Service, Cause: "not-authorized"}:            false,
