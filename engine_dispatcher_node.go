@@ -139,7 +139,9 @@ func (d *nodeDispatcher) Advise(a Advice) { d.advise(a) }
 
 // Wait waits until the reports and the Advice for an account have reached the
 // host, or until ctx ends. It does not wait for a call that hangs.
-func (d *nodeDispatcher) Wait(ctx context.Context, account string) { d.waitForReports(ctx, account) }
+func (d *nodeDispatcher) Wait(ctx context.Context, account string) {
+	d.waitForReports(ctx, account)
+}
 
 // NoteSlip is like clusterDoor.Slip, but also logs each kind of mistake once.
 func (d *nodeDispatcher) NoteSlip(ev Event, account string) string {

@@ -147,7 +147,9 @@ func hasRestoredStanzas(ev Event) bool {
 // expectReply is called when a publish of the account begins. The hooks come
 // before that publish.
 func (e *Engine) expectReply(en *entry) {
-	e.handover.ExpectReply(min(en.policy.ReplyTimeout, time.Hour) + min(e.cfg.HookTimeout, time.Hour))
+	reply := min(en.policy.ReplyTimeout, time.Hour)
+	hook := min(e.cfg.HookTimeout, time.Hour)
+	e.handover.ExpectReply(reply + hook)
 }
 
 // shareHashKey gives an account without a key for its hashes the key that it

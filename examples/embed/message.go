@@ -126,7 +126,8 @@ func (s *server) setInRoom(x *session, inRoom bool) {
 	occupant := room + "/" + nickname(account)
 	x.InRoom = inRoom
 	if !inRoom {
-		s.send(x, newStanza("presence", "unavailable", occupant, x.JID, fmt.Sprintf(format, "none")))
+		item := fmt.Sprintf(format, "none")
+		s.send(x, newStanza("presence", "unavailable", occupant, x.JID, item))
 		return
 	}
 	s.Accounts[account].IsMember = true

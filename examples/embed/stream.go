@@ -45,7 +45,8 @@ func (e element) XML() pushhost.XML {
 }
 
 func newStanza(name, typ, from, to, inner string) pushhost.XML {
-	return element{XMLName: xml.Name{Local: name}, Type: typ, From: from, To: to, Inner: inner}.XML()
+	e := element{XMLName: xml.Name{Local: name}, Type: typ, From: from, To: to, Inner: inner}
+	return e.XML()
 }
 
 func (e element) reply(typ, inner string) element {
@@ -163,7 +164,8 @@ func (c *connection) heard() {
 // offer answers the start of the client's stream.
 func (c *connection) offer(features string) {
 	c.read()
-	c.printf(`<stream:stream xmlns="jabber:client" xmlns:stream="http://etherx.jabber.org/streams" `+
+	c.printf(`<stream:stream xmlns="jabber:client" `+
+		`xmlns:stream="http://etherx.jabber.org/streams" `+
 		`from="%s" id="%s" version="1.0"><stream:features>%s</stream:features>`,
 		domain, rand.Text(), features)
 }

@@ -67,7 +67,9 @@ type Scheduler struct {
 // zero if no step before Attempt.Send can be slow. The Scheduler counts in ops
 // each Job that runs and does not hang. After the end of ctx, the Source must
 // call StopTimers.
-func New(ctx context.Context, source Source, l sendqueue.Limits, ops *hostcall.Operations) *Scheduler {
+func New(
+	ctx context.Context, source Source, l sendqueue.Limits, ops *hostcall.Operations,
+) *Scheduler {
 	s := &Scheduler{source: source, limits: l, ops: ops, ctx: ctx, share: 1}
 	s.replyCtx, s.cancelPublishes = context.WithCancel(ctx)
 	s.sendCtx, s.stopSending = context.WithCancel(s.replyCtx)

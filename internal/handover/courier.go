@@ -133,7 +133,8 @@ func (c *Courier) post() {
 	call := func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, c.mailbox.PostReplies(ctx, tag, batch)
 	}
-	if _, err := hostcall.Ask(context.Background(), c.calls, "post", callTimeout, call); err != nil {
+	_, err := hostcall.Ask(context.Background(), c.calls, "post", callTimeout, call)
+	if err != nil {
 		c.report(err)
 	}
 	c.mu.Lock()

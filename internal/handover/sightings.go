@@ -14,7 +14,9 @@ import (
 func (h *Handover[A]) RecordsSightings() bool { return h.sightings.isRecording.Load() }
 
 // RecordSighting remembers a sighting of an account until the handover is over.
-func (h *Handover[A]) RecordSighting(account string, sighting A) { h.sightings.add(account, sighting) }
+func (h *Handover[A]) RecordSighting(account string, sighting A) {
+	h.sightings.add(account, sighting)
+}
 
 // Sightings returns the sightings of an account, oldest first.
 func (h *Handover[A]) Sightings(account string) []A {

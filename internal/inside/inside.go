@@ -120,7 +120,9 @@ type Dispatcher interface {
 	// These methods call the host's code.
 	VetoStanza(ctx context.Context, r push.Registration, st push.Stanza) string
 	ChatQuestion(account string, st push.Stanza, filtersStrangers bool) (push.ChatQuestion, bool)
-	AskChat(ctx context.Context, account string, q push.ChatQuestion, st push.Stanza) push.ChatAnswer
+	AskChat(
+		ctx context.Context, account string, q push.ChatQuestion, st push.Stanza,
+	) push.ChatAnswer
 	Advise(a push.Advice)
 	Observer() *push.Observer
 	NoteSlip(ev push.Event, account string) string

@@ -3,7 +3,6 @@ package sqlstore_test
 import (
 	"database/sql"
 	"io"
-	"log/slog"
 	"net"
 	"net/url"
 	"sync"
@@ -15,7 +14,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/store/sql"
 )
 
@@ -30,16 +28,6 @@ func TestSettingsOfPgxpool(t *testing.T) {
 	mustEnable(t, other.open(t, nil), registration(account(0), "n1", 0), 5)
 	mustEnable(t, s, registration(account(0), "n2", 0), 5)
 	assert.Len(t, mustList(t, s, account(0)), 2)
-}
-
-// watchLog collects the records of slog.Default until the test ends. The test
-// must not be parallel.
-func watchLog(t *testing.T) *double.Log {
-	log := new(double.Log)
-	before := slog.Default()
-	t.Cleanup(func() { slog.SetDefault(before) })
-	slog.SetDefault(slog.New(slog.NewTextHandler(log, nil)))
-	return log
 }
 
 // An Engine makes up to 64 calls at a time. They must not flood a server that

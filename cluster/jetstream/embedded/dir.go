@@ -83,7 +83,8 @@ func (cfg Config) checkDir() error {
 	if name := formerName(cfg.Dir); name != "" && name != cfg.Node {
 		return fmt.Errorf("embedded: Config.Dir %q belongs to the server %q, and "+
 			"another name would damage the cluster; set Config.Node to that name, or, "+
-			"if that name was a mistake, delete %s", cfg.Dir, name, filepath.Join(cfg.Dir, nameFile))
+			"if that name was a mistake, delete %s",
+			cfg.Dir, name, filepath.Join(cfg.Dir, nameFile))
 	}
 	return nil
 }
