@@ -175,6 +175,38 @@ func TestPurgeWhileInUse(t *testing.T) {
 	})
 }
 
+// TestEnableWhileItsRowIsDeleted repeats an enable while another program deletes
+// the row. Enable still reads that row, but it is gone before the write.
+func TestEnableWhileItsRowIsDeleted(t *testing.T) {
+	t.Parallel()
+	d := newPostgres(t)
+	s := d.open(t, nil)
+	mustEnable(t, s, registration(account(0), "n1", 0), 5)
+	db := d.handle(t)
+	purge, err := db.Begin()
+	require.NoError(t, err)
+	defer purge.Rollback()
+	_, err = purge.Exec("DELETE FROM " + d.table())
+	require.NoError(t, err)
+	var pid int
+	require.NoError(t, purge.QueryRow("SELECT pg_backend_pid()").Scan(&pid))
+
+	again := registration(account(0), "n1", 1000*time.Hour)
+	enabled := make(chan error, 1)
+	go func() {
+		_, err := s.Enable(ctx, again, 5)
+		enabled <- err
+	}()
+	require.Eventually(t, func() (waits bool) {
+		const query = "SELECT count(*) > 0 FROM pg_locks WHERE $1 = ANY (pg_blocking_pids(pid))"
+		return db.QueryRow(query, pid).Scan(&waits) == nil && waits
+	}, time.Minute, time.Millisecond)
+	require.NoError(t, purge.Commit())
+
+	require.NoError(t, <-enabled)
+	assert.Len(t, mustList(t, s, account(0)), 1)
+}
+
 // TestReplaceWhileInUse restores a backup while a server enables the same
 // registrations, and backs up the database while the server changes it. Both
 // must succeed, and no registration may be missing.
