@@ -190,7 +190,7 @@ func BenchmarkEvents(b *testing.B) {
 	})
 	for _, servers := range []int{1, 3} {
 		for _, wait := range []bool{false, true} {
-			mode, callers := "full", []int{512, 32, 1}
+			mode, callers := "full", []int{2048, 512, 32, 1}
 			if wait {
 				mode, callers = "wait", []int{8}
 			}
