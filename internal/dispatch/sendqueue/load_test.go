@@ -2,6 +2,8 @@ package sendqueue
 
 import (
 	"container/heap"
+	"math"
+	"math/rand/v2"
 	"strconv"
 	"testing"
 	"time"
@@ -14,6 +16,8 @@ import (
 type bench struct {
 	*Queue
 	trip time.Duration
+	// scatter returns a factor for the trip of one publish. Nil is always 1.
+	scatter func() float64
 	// capacity is the publishes a second that the service handles. Further ones
 	// wait in it. Zero is no limit.
 	capacity int
@@ -97,7 +101,11 @@ func (b *bench) send(f *figures) {
 		if b.capacity > 0 {
 			b.busyUntil = b.busyUntil.Add(time.Second / time.Duration(b.capacity))
 		}
-		heap.Push(&b.flights, flight{p, b.busyUntil.Add(b.trip)})
+		trip := b.trip
+		if b.scatter != nil {
+			trip = time.Duration(float64(trip) * b.scatter())
+		}
+		heap.Push(&b.flights, flight{p, b.busyUntil.Add(trip)})
 		f.sent++
 		f.mostInFlight = max(f.mostInFlight, len(b.flights))
 		f.wait = max(f.wait, b.now.Sub(b.addedAt[p.Device]))
@@ -123,6 +131,81 @@ func TestStreamBuildsNoBacklog(t *testing.T) {
 		assert.Zero(t, got.wait, "%d a second", rate)
 		assert.Less(t, got.mostInFlight, 2500, "%d a second", rate)
 	}
+}
+
+// lognormal returns a seeded function for bench.scatter.
+func lognormal(sigma float64) func() float64 {
+	r := rand.New(rand.NewPCG(2, 2))
+	return func() float64 { return math.Exp(sigma * r.NormFloat64()) }
+}
+
+// stragglers returns a seeded function for bench.scatter that makes one reply
+// in 50 ten times as slow.
+func stragglers() func() float64 {
+	r := rand.New(rand.NewPCG(1, 2))
+	return func() float64 {
+		if r.IntN(50) == 0 {
+			return 10
+		}
+		return 1
+	}
+}
+
+func TestStreamWithScatteredReplies(t *testing.T) {
+	for name, c := range map[string]struct {
+		trip    time.Duration
+		scatter func() float64
+		rate    int
+		settles time.Duration
+	}{
+		"stragglers":     {200 * ms, stragglers(), 1000, 20 * time.Second},
+		"a wide scatter": {400 * ms, lognormal(0.6), 5000, 75 * time.Second},
+	} {
+		b := newBench(c.trip)
+		b.scatter = c.scatter
+		b.run(c.rate, c.settles)
+		assert.Less(t, b.run(c.rate, 10*time.Second).wait, 500*ms, name)
+	}
+}
+
+// TestBurstHasNoExcuses checks that overdue replies narrow a crowd's window.
+func TestBurstHasNoExcuses(t *testing.T) {
+	b := newBench(400 * ms)
+	b.scatter = lognormal(0.6)
+	b.run(500_000, 10*ms)
+	assert.Less(t, b.run(0, 20*time.Second).mostInFlight, 400)
+}
+
+func TestStreamKeepsFewExcuses(t *testing.T) {
+	b := newStream()
+	w := &b.window
+	slots := w.slots()
+	for range slots {
+		w.acceptOverdue()
+	}
+	for range slots / 4 {
+		w.passOver(b.now)
+	}
+	assert.Less(t, w.slots(), slots)
+}
+
+// TestStreamNoticesDrops has a service with stragglers that begins to drop one
+// publish in ten.
+func TestStreamNoticesDrops(t *testing.T) {
+	b := newBench(200 * ms)
+	b.scatter = stragglers()
+	b.run(2000, 30*time.Second)
+	assert.Greater(t, b.window.slots(), 400)
+	n := 0
+	b.scatter = func() float64 {
+		n++
+		if n%10 == 0 {
+			return 1000
+		}
+		return 1
+	}
+	b.run(2000, 3*time.Second)
+	assert.Less(t, b.window.slots(), 200)
 }
 
 func TestBurstIsNoStream(t *testing.T) {

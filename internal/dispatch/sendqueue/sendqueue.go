@@ -70,6 +70,7 @@ type Publish struct {
 	lent       bool // it has lent its slot, and has not got another one
 	isReady    bool // it is in Queue.ready
 	isExtra    bool // takeExtra has returned it
+	isOverdue  bool // the window has learned that it was passed over
 }
 
 func (p *Publish) place() place { return place{p.Lane, p.inCrowd} }
@@ -400,14 +401,17 @@ const (
 func (r Result) WasSent() bool { return r != Unsent && r != Unsendable }
 
 // End frees the slot of a publish. It passes the result to the window and, if
-// the slot was the gate's, to the gate. Neither learns the result of a publish
-// that has lost its slot.
+// the slot was the gate's, to the gate. If the publish has lost its slot, only
+// the window learns of it, and only that the service has accepted it.
 func (q *Queue) End(p *Publish, r Result, now time.Time) {
 	if p.lent {
 		q.endLoan(p)
 	}
 	if p.IsSilent && r == Refused {
 		q.overloadEnd = now.Add(overloadPause)
+	}
+	if p.isOverdue && r == Accepted {
+		q.window.acceptOverdue()
 	}
 	if p.slot == noSlot {
 		return
@@ -465,7 +469,10 @@ func (q *Queue) passOver(l *list, until, now time.Time) {
 		next := p.next
 		if p.Lane != Ignored {
 			q.release(p)
-			q.tellWindow(p, Missing, now)
+			if !p.IsSilent {
+				p.isOverdue = true
+				q.window.passOver(now)
+			}
 		}
 		p = next
 	}

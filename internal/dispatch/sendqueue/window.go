@@ -1,6 +1,9 @@
 package sendqueue
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // This file decides how many publishes a push service can take at a time.
 
@@ -24,6 +27,10 @@ import "time"
 // A crowd gets at most 512 or 1,024 slots. A stream gets those that it keeps
 // busy, and up to as many again while it has a backlog. If that is more than a
 // crowd would get, each late reply takes a slot away at once.
+//
+// The reply times of a healthy service are scattered, and that must not cost a
+// stream its slots. So an early reply gives back a slot that a late one has
+// taken, and an overdue publish that is accepted excuses another overdue one.
 type window struct {
 	base  int     // the slots of the gate
 	extra int     // the slots beyond them
@@ -39,6 +46,7 @@ type window struct {
 type round struct {
 	began     time.Time
 	slots     int // when it began
+	taken     int // the slots that late replies have taken away
 	results   int
 	overloads int           // the results that were a sign of overload
 	accepted  int           // the results that were no failure
@@ -50,6 +58,7 @@ type crowd struct {
 	size       int           // the most notifications that have waited
 	trip       time.Duration // the lowest average time of a round, or zero
 	overloaded bool          // the service has shown its limit
+	excuses    int           // the overdue publishes that a stream may overlook
 	// since is the time of the latest call of relearn, or zero. The times of
 	// publishes that had begun earlier do not count.
 	since time.Time
@@ -118,6 +127,10 @@ func (w *window) accept(took time.Duration, now time.Time) {
 	}
 	if w.isTooWideFor(took) {
 		w.extra--
+		w.round.taken++
+	} else if w.round.taken > 0 && took <= w.crowd.trip {
+		w.extra++
+		w.round.taken--
 	}
 	w.round.accepted++
 	w.round.took += took
@@ -144,6 +157,26 @@ func (w *window) fail(isOverload bool, now time.Time) {
 		w.round.overloads++
 	}
 	w.count(now)
+}
+
+// passOver records a publish that is overdue, because the service has answered
+// a much later one. The service may have dropped it, so it is a sign of
+// overload, unless a stream has an excuse for it.
+func (w *window) passOver(now time.Time) {
+	trip := cmp.Or(w.crowd.trip, patience) // relearn leaves it unknown for a round
+	isStream := w.load.slots(trip) > w.base
+	if isStream && w.crowd.excuses > 0 {
+		w.crowd.excuses--
+		return
+	}
+	w.fail(true, now)
+}
+
+// acceptOverdue records that the service has accepted an overdue publish after
+// all. The window keeps few excuses, so that it soon notices if the service
+// begins to drop publishes.
+func (w *window) acceptOverdue() {
+	w.crowd.excuses = min(w.crowd.excuses+1, w.slots()/8)
 }
 
 // narrow takes a slot away, and lets the window grow only slowly.
@@ -195,7 +228,12 @@ func (w *window) count(now time.Time) {
 // service would stand idle.
 func (w *window) relearn(average time.Duration, now time.Time) {
 	busy := int(time.Duration(w.slots()) * w.crowd.trip / average)
-	w.crowd = crowd{size: w.crowd.size, since: now, relearnAt: now.Add(relearnAfter)}
+	w.crowd = crowd{
+		size:      w.crowd.size,
+		excuses:   w.crowd.excuses,
+		since:     now,
+		relearnAt: now.Add(relearnAfter),
+	}
 	w.beginRound(busy-busy/8, now)
 }
 
