@@ -101,7 +101,8 @@ func (s *server) deliver(e element) {
 	if a == nil {
 		return
 	}
-	id, stanza := "", e.XML()
+	var id string
+	stanza := e.XML()
 	if e.XMLName.Local == "message" {
 		id, stanza = a.Archive.add(account, e)
 		s.host.Message(account, id, stanza)
