@@ -4,8 +4,8 @@ go 1.27.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270105174816-a27e9954ebdc
-	github.com/xmpp-push/push/store/sql v0.0.0-20270105174816-a27e9954ebdc
+	github.com/xmpp-push/push v0.0.0-20270108124023-56f5c7a05940
+	github.com/xmpp-push/push/store/sql v0.0.0-20270108124023-56f5c7a05940
 	mellium.im/xmpp v0.23.0
 )
 

@@ -9,8 +9,8 @@ require (
 	github.com/kkyr/fig v0.2.0
 	github.com/ortuman/jackal v0.64.0
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270105174816-a27e9954ebdc
-	github.com/xmpp-push/push/store/sql v0.0.0-20270105174816-a27e9954ebdc
+	github.com/xmpp-push/push v0.0.0-20270108124023-56f5c7a05940
+	github.com/xmpp-push/push/store/sql v0.0.0-20270108124023-56f5c7a05940
 	go.etcd.io/bbolt v1.3.5
 	golang.org/x/net v0.65.0
 	google.golang.org/grpc v1.38.0
@@ -46,7 +46,7 @@ require (
 	github.com/mattn/go-isatty v0.0.24 // indirect
 	github.com/mitchellh/mapstructure v1.1.2 // indirect
 	github.com/munnerz/goautoneg v0.0.0-20191010083416-a7dc8b61c822 // indirect
-	github.com/ncruces/go-strftime v1.1.0 // indirect
+	github.com/ncruces/go-strftime v1.3.0 // indirect
 	github.com/pelletier/go-toml v1.6.0 // indirect
 	github.com/pkg/errors v0.9.1 // indirect
 	github.com/prometheus/client_golang v1.25.0 // indirect
@@ -62,7 +62,7 @@ require (
 	go.uber.org/multierr v1.6.0 // indirect
 	go.uber.org/zap v1.17.0 // indirect
 	go.yaml.in/yaml/v3 v3.0.6 // indirect
-	golang.org/x/crypto v0.61.0 // indirect
+	golang.org/x/crypto v0.62.0 // indirect
 	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f // indirect
 	golang.org/x/sys v0.51.0 // indirect
 	golang.org/x/text v0.45.0 // indirect

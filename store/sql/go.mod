@@ -5,7 +5,7 @@ go 1.27.0
 require (
 	github.com/jackc/pgx/v5 v5.14.1
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270105174816-a27e9954ebdc
+	github.com/xmpp-push/push v0.0.0-20270108124023-56f5c7a05940
 	mellium.im/xmpp v0.23.0
 	modernc.org/sqlite v1.64.0
 )
