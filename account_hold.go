@@ -21,7 +21,7 @@ import (
 // phone, because the session was connected, the alert waits nevertheless.
 
 const (
-	// maxHold limits the wait, because the other process may run for good.
+	// maxHold limits the wait, because the other process may never end.
 	maxHold = 5 * time.Minute
 	// maxCallHold is that limit for a call or its silent end. It is enough to
 	// read the state of a process that has just ended.

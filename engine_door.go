@@ -141,8 +141,8 @@ func (replayDoor) QueueLimits(p *Policy) sendqueue.Limits { return p.resolve().q
 // QueueResult returns what a reply shows about its push service.
 func (replayDoor) QueueResult(r Reply) sendqueue.Result { return r.queueResult() }
 
-// NoteOutage records that n has waited for an outage, of which only a
-// dispatcher knows.
+// NoteOutage records that n has waited for an outage. Only a dispatcher
+// knows that.
 func (replayDoor) NoteOutage(n *Notification) { n.waited |= waitfor.Outage }
 
 // SessionsBefore returns the argument of clusterDoor.SetSessionsBefore, and

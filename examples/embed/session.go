@@ -192,7 +192,7 @@ func (s *server) resume(c *connection, e element) *session {
 	return nil
 }
 
-// end ends a session for good.
+// end ends a session, so that it cannot be resumed.
 func (s *server) end(x *session) {
 	x.release()
 	x.push.Close()

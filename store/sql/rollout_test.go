@@ -298,8 +298,8 @@ func TestRolloutWithTraffic(t *testing.T) {
 	for _, end := range []string{"finished", "aborted"} {
 		t.Run(end, func(t *testing.T) {
 			rollouts(t, func(r *rollout) {
-				// The first group is continued before its process ends, and the second
-				// afterwards. The others get messages during the stop.
+				// The first group is continued before its process ends, and
+				// the second afterwards. The others get messages during the stop.
 				early, late := strings.Fields("e1 e2 called"), strings.Fields("l1 l2")
 				leaving, remaining := strings.Fields("a1 a2 a3 a4"), strings.Fields("b1 b2 b3 b4")
 				ending := r.start()

@@ -411,7 +411,8 @@ func (b *book) decided(a *simAccount, ev Event, d *Decision) {
 			}
 			continue
 		}
-		// Such an alert may wait for the next try. The method sent checks that it has.
+		// Such an alert may wait for the next try. The method sent checks
+		// that it has.
 		awaitsTry := !r.repairFrom.IsZero() && v.Class == ClassImportant && v.Waits()
 		require.True(b.t, b.mayNotify(r) || awaitsTry, "R12: %s is disabled", r.name)
 		r.decided += v.Count
