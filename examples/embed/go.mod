@@ -4,8 +4,8 @@ go 1.27.0
 
 require (
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270108124023-56f5c7a05940
-	github.com/xmpp-push/push/store/sql v0.0.0-20270108124023-56f5c7a05940
+	github.com/xmpp-push/push v0.0.0-20270108125039-1075e767d74c
+	github.com/xmpp-push/push/store/sql v0.0.0-20270108125039-1075e767d74c
 	mellium.im/xmpp v0.23.0
 )
 

@@ -7,8 +7,8 @@ require (
 	github.com/lib/pq v1.12.3
 	github.com/mattn/go-sqlite3 v1.14.58
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270108124023-56f5c7a05940
-	github.com/xmpp-push/push/store/sql v0.0.0-20270108124023-56f5c7a05940
+	github.com/xmpp-push/push v0.0.0-20270108125039-1075e767d74c
+	github.com/xmpp-push/push/store/sql v0.0.0-20270108125039-1075e767d74c
 )
 
 require (
