@@ -9,13 +9,14 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/examples/embed/xmpp"
 	"github.com/xmpp-push/push/pushtest"
 )
 
 // TestIntegration runs in virtual time. Copy it together with the server.
 func TestIntegration(t *testing.T) {
 	start := func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
-		s := newServer(t.TempDir(), nil)
+		s := &server{dir: t.TempDir()}
 		s.toRemote = func(_ string, stanza []byte) {
 			for _, reply := range service(stanza) {
 				s.fromRemote(reply)
@@ -43,7 +44,7 @@ func dial(s *server) net.Conn {
 func withSession(s *server, jid string, f func(*session)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, x := range s.sessions() {
+	for _, x := range s.Accounts[xmpp.Bare(jid)].Sessions {
 		if x.JID == jid {
 			f(x)
 		}
@@ -67,5 +68,5 @@ func (r withRoom) Say(name string, joined []pushtest.Device, message []byte) {
 			r.s.setInRoom(x, joins)
 		}
 	}
-	r.s.say("romeo", parse(message))
+	r.s.say("romeo", xmpp.Parse(message))
 }

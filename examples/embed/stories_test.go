@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/examples/embed/xmpp"
 	tree "github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
 )
@@ -37,11 +38,11 @@ func play(t *testing.T, f func(*testing.T, *story)) {
 }
 
 func (s *story) startIn(dir string) {
-	next := newServer(dir, nil)
+	next := &server{dir: dir}
 	next.toRemote = func(_ string, stanza []byte) {
-		if iq := parse(stanza); iq.From == domain {
+		if iq := xmpp.Parse(stanza); iq.From == domain {
 			s.publishes.Add(1)
-			time.AfterFunc(time.Second, func() { next.fromRemote(iq.reply("result", "").XML()) })
+			time.AfterFunc(time.Second, func() { next.fromRemote(iq.Result("")) })
 		}
 	}
 	require.NoError(s, next.start(s.Context()))
@@ -213,6 +214,18 @@ func TestSessionEnds(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestResumeOfAnotherAccount(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		phone.Drop()
+		synctest.Wait()
+		_, err := phone.ResumeAs(s.dial(), peer.Login{Domain: domain, User: "nurse", Password: "secret"})
+		assert.Error(t, err)
+		_, err = phone.Resume(s.dial())
+		assert.NoError(t, err)
+	})
 }
 
 func TestSignOut(t *testing.T) {

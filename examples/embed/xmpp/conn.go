@@ -1,0 +1,206 @@
+package xmpp
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"encoding/xml"
+	"fmt"
+	"html"
+	"log"
+	"net"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"mellium.im/xmpp/jid"
+)
+
+// ListenAndServe starts serve for each TCP connection to address. It returns
+// nil when ctx ends.
+func ListenAndServe(ctx context.Context, address string, serve func(net.Conn)) error {
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { listener.Close() })
+	log.Printf("serving clients at %v, without TLS", listener.Addr())
+	for {
+		conn, err := listener.Accept()
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		go serve(conn)
+	}
+}
+
+// A Conn is a client's stream. One goroutine calls LogIn and Elements, which
+// set the fields. Any goroutine can call the other methods, which never wait.
+type Conn struct {
+	Account      string // the bare JID
+	Password     string
+	JID          string // the full JID, unless the client has resumed a session
+	HasLoggedOut bool   // set when the client has ended its stream
+
+	conn     net.Conn
+	in       *xml.Decoder
+	out      chan []byte // nil ends the connection
+	isAsked  atomic.Bool // set while the client owes a reply
+	isClosed atomic.Bool
+}
+
+// maxPending limits the elements that wait to be written. It must be well above
+// the length of a Queue, which is sent at once after a resumption.
+const maxPending = 3000
+
+// NewConn returns a Conn, which the caller must close.
+func NewConn(conn net.Conn) *Conn {
+	c := &Conn{conn: conn, in: xml.NewDecoder(conn), out: make(chan []byte, maxPending)}
+	go func() {
+		defer conn.Close()
+		for text := <-c.out; text != nil; text = <-c.out {
+			conn.SetWriteDeadline(time.Now().Add(time.Minute))
+			if _, err := conn.Write(text); err != nil {
+				return
+			}
+		}
+	}()
+	return c
+}
+
+// Send writes to the client. It disconnects a client that does not read.
+func (c *Conn) Send(elements ...[]byte) {
+	for _, text := range elements {
+		select {
+		case c.out <- text:
+		default:
+			c.conn.Close()
+		}
+	}
+}
+
+func (c *Conn) printf(format string, args ...any) { c.Send(fmt.Appendf(nil, format, args...)) }
+
+// Close stops Elements, and ends the connection after the pending writes.
+func (c *Conn) Close() {
+	c.isClosed.Store(true)
+	c.Send([]byte(nil))
+}
+
+// ExpectInput stops Elements if the client stays silent for a minute. Call it
+// before you send an element that the client must answer.
+func (c *Conn) ExpectInput() {
+	if !c.isAsked.Swap(true) {
+		c.conn.SetReadDeadline(time.Now().Add(time.Minute))
+	}
+}
+
+// Elements yields the client's elements until its stream or connection ends. It
+// yields the zero Element for the start of a stream.
+func (c *Conn) Elements(yield func(Element) bool) {
+	for {
+		token, err := c.in.Token()
+		if err != nil {
+			return
+		}
+		switch t := token.(type) {
+		case xml.EndElement:
+			c.HasLoggedOut = true
+			c.printf(`</stream:stream>`)
+			return
+		case xml.StartElement:
+			var e Element
+			if t.Name.Local != "stream" {
+				err = c.in.DecodeElement(&e, &t)
+			}
+			c.conn.SetReadDeadline(time.Time{})
+			c.isAsked.Store(false)
+			if err != nil || c.isClosed.Load() || !yield(e) {
+				return
+			}
+		}
+	}
+}
+
+// LogIn logs the client in (RFC 6120 §6, §7), and returns its session or nil.
+//
+// It calls authenticate when Account and Password are set. It then calls resume
+// if the client sends <resume/>. If that gives no session, it sets JID, and
+// calls open when the client sends <enable/>. If resume or open returns a
+// session, that function must have answered the client's element.
+func (c *Conn) LogIn[S any](
+	domain string, authenticate func(*Conn) bool,
+	resume func(*Conn, Element) *S, open func(*Conn) *S,
+) *S {
+	const sasl = `xmlns="urn:ietf:params:xml:ns:xmpp-sasl"`
+	const bind = `xmlns="urn:ietf:params:xml:ns:xmpp-bind"`
+	c.offer(domain, `<mechanisms `+sasl+`><mechanism>PLAIN</mechanism></mechanisms>`)
+	if !c.setCredentials(domain, c.await().Inner) || !authenticate(c) {
+		c.printf(`<failure ` + sasl + `><not-authorized/></failure>`)
+		return nil
+	}
+	c.printf(`<success ` + sasl + `/>`)
+
+	c.offer(domain, `<bind `+bind+`/><sm xmlns="urn:xmpp:sm:3"/>`)
+	e := c.await()
+	if e.XMLName.Local == "resume" {
+		if session := resume(c, e); session != nil {
+			return session
+		}
+		c.printf(`<failed xmlns="urn:xmpp:sm:3"/>`)
+		e = c.await()
+	}
+	full, err := jid.Parse(c.Account + "/" + cmp.Or(e.Request().Resource, rand.Text()))
+	if err != nil || e.XMLName.Local != "iq" {
+		return nil
+	}
+	c.JID = full.String()
+	c.Send(e.Result(`<bind ` + bind + `><jid>` + html.EscapeString(c.JID) + `</jid></bind>`))
+	if c.await().XMLName.Local != "enable" {
+		c.printf(`<stream:error><policy-violation %[1]s/><text %[1]s>Enable XEP-0198 first.</text>`+
+			`</stream:error></stream:stream>`, `xmlns="urn:ietf:params:xml:ns:xmpp-streams"`)
+		return nil
+	}
+	return open(c)
+}
+
+// await returns the next element of the login. If there is none, it closes c
+// and returns the zero Element, which no step of the login accepts.
+func (c *Conn) await() Element {
+	c.ExpectInput()
+	for e := range c.Elements {
+		return e
+	}
+	c.Close()
+	return Element{}
+}
+
+// offer answers the start of the client's stream.
+func (c *Conn) offer(domain, features string) {
+	c.await()
+	c.printf(`<stream:stream xmlns="jabber:client" `+
+		`xmlns:stream="http://etherx.jabber.org/streams" `+
+		`from="%s" id="%s" version="1.0"><stream:features>%s</stream:features>`,
+		domain, rand.Text(), features)
+}
+
+// setCredentials sets Account and Password from a message of SASL PLAIN (RFC
+// 4616). It reports whether the message is valid.
+func (c *Conn) setCredentials(domain, message string) bool {
+	plain, err := base64.StdEncoding.DecodeString(message)
+	fields := strings.Split(string(plain), "\x00")
+	if err != nil || len(fields) != 3 || fields[1] == "" {
+		return false
+	}
+	address, err := jid.New(fields[1], domain, "")
+	if err != nil {
+		return false
+	}
+	c.Account = address.String()
+	c.Password = fields[2]
+	return true
+}

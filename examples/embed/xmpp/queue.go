@@ -1,0 +1,18 @@
+package xmpp
+
+// A Queue has the stanzas that a client has not acknowledged (XEP-0198 §4).
+type Queue struct {
+	Acked   uint32   // the number of stanzas that the client has acknowledged
+	Stanzas [][]byte // the stanzas after those
+}
+
+// Acknowledge removes the stanzas that an <a/> or a <resume/> acknowledges. It
+// reports whether that element's count is valid.
+func (q *Queue) Acknowledge(e Element) bool {
+	if e.H == nil || *e.H-q.Acked > uint32(len(q.Stanzas)) {
+		return false
+	}
+	q.Stanzas = q.Stanzas[*e.H-q.Acked:]
+	q.Acked = *e.H
+	return true
+}
