@@ -1,6 +1,9 @@
 package pace
 
 import (
+	"time"
+
+	"github.com/xmpp-push/push/internal/deadline"
 	"github.com/xmpp-push/push/internal/dispatch/sendqueue"
 )
 
@@ -87,6 +90,12 @@ func (p *Pacer[S, C]) inFlight() bool { return p.state >= InFlight }
 
 // IsPending reports whether a notification is waiting or in flight.
 func (p *Pacer[S, C]) IsPending() bool { return len(p.waiting) > 0 || p.inFlight() }
+
+// PendingSince returns when the oldest stanza arrived that is waiting or in
+// flight, or zero.
+func (p *Pacer[S, C]) PendingSince() time.Time {
+	return deadline.Earlier(p.waiting.firstArrival().Time(), p.flight.firstArrival().Time())
+}
 
 // HasTried reports whether a publish of the pending notification has begun.
 func (p *Pacer[S, C]) HasTried() bool { return p.throttle.tries > 0 }

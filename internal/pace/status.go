@@ -24,7 +24,7 @@ type Status struct {
 // Status describes the pending notifications.
 func (p *Pacer[S, C]) Status(u User, cfg *Settings) Status {
 	st := Status{Failures: int(p.throttle.tries), Batches: len(p.waiting) + len(p.flight)}
-	st.Since = deadline.Earlier(p.waiting.firstArrival().Time(), p.flight.firstArrival().Time())
+	st.Since = p.PendingSince()
 	if len(p.waiting) > 0 {
 		expiry := p.waiting.lastExpiry(cfg)
 		st.NextTry = p.waitOf(u, sendCauses).until.Time()

@@ -66,6 +66,44 @@ func TestKeepModes(t *testing.T) {
 	}
 }
 
+// TestKeepInLivelyChat lets each message arrive before the reply for the
+// previous one. So the account always has an unsent notification, but only a
+// slow reply makes one late.
+func TestKeepInLivelyChat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		var kept, forgotten []time.Duration
+		store := afterKeep(NewMemoryStore(), func(state []byte) error {
+			if state == nil {
+				forgotten = append(forgotten, time.Since(began))
+			} else {
+				kept = append(kept, time.Since(began))
+			}
+			return nil
+		})
+		const slowAt = 10 * time.Second
+		svc := &double.Publisher{Reply: func(context.Context, *Notification) error {
+			if time.Since(began) == slowAt {
+				time.Sleep(2 * time.Second)
+			}
+			time.Sleep(500 * time.Millisecond)
+			return nil
+		}}
+		e := newEngine(t, Config{Publisher: svc, Store: store, Policy: Policy{MinInterval: -1}})
+		raise(t, e, message("first"), juliet)
+		pass(250 * time.Millisecond)
+		for i := range 40 {
+			handle(t, e, offline(fmt.Sprint("m", i)))
+			pass(500 * time.Millisecond)
+		}
+		pass(time.Minute)
+		require.NoError(t, e.Close(t.Context()))
+		lateAt := slowAt + 1750*time.Millisecond // its message has come before the publish
+		assert.Equal(t, []time.Duration{lateAt, lateAt + time.Second}, kept)
+		assert.Len(t, forgotten, 1)
+	})
+}
+
 // TestKeepInBurst sends notifications while their snapshots wait for a slow
 // Store. Those snapshots must stop waiting, because a million of them would
 // take much memory.
