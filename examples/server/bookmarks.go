@@ -24,7 +24,7 @@ import (
 // The Engine calls Chat once for each chat, and again after a ChatChanged
 // event. In a cluster it does not call Chat, so the server adds the information
 // to each message (pushElement). The account can be locked then, so the
-// information is in account.chats, which needs no lock.
+// information is in account.chats, which has a lock of its own.
 
 const nsBookmarks = "urn:xmpp:bookmarks:1"
 
@@ -38,8 +38,10 @@ func (p *pushHost) Chat(_ context.Context, account, chat string) (push.ChatInfo,
 }
 
 func (a *account) chatInfo(chat string) push.ChatInfo {
-	if info, ok := a.chats.Load(chat); ok {
-		return info.(push.ChatInfo)
+	a.chatsMu.Lock()
+	defer a.chatsMu.Unlock()
+	if info, ok := a.chats[chat]; ok {
+		return info
 	}
 	return push.ChatInfo{Contact: push.FactNo}
 }
@@ -61,11 +63,13 @@ func (a *account) updateChatInfo(chat string) {
 		}
 		info.Settings = a.chatSettings(room)
 	}
+	a.chatsMu.Lock()
+	defer a.chatsMu.Unlock()
 	if c == nil && room == nil {
-		a.chats.Delete(chat)
+		delete(a.chats, chat)
 		return
 	}
-	a.chats.Store(chat, info)
+	a.chats[chat] = info
 }
 
 // chatChanged is called when a contact or bookmark has changed. The account

@@ -205,6 +205,9 @@ func (k *Keep) createFile(dir, name string) (string, error) {
 		// 4,000 pages are 16 MB. Each checkpoint writes the busy pages of an
 		// index again, so checkpoints should be rare.
 		"wal_autocheckpoint(4000)",
+		// A transaction changes a page of an index for each account. If these
+		// do not fit, they are written and read again before the commit.
+		"cache_size(-32768)", // 32 MB
 	}}
 	return "file:" + (&url.URL{Path: path}).EscapedPath() + "?" + pragmas.Encode(), nil
 }
