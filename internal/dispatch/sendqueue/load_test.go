@@ -235,6 +235,43 @@ func TestShare(t *testing.T) {
 	assert.Equal(t, 4096/8, b.run(1500, 20*time.Second).mostInFlight)
 }
 
+// TestNodesAreLikeOneServer compares nodes with a single server that has their
+// whole crowd. A nearby service hardly opens the window.
+func TestNodesAreLikeOneServer(t *testing.T) {
+	for _, trip := range []time.Duration{10 * ms, 20 * ms, 200 * ms} {
+		single := newBench(trip)
+		first := single.run(1_200_000, 10*ms)
+		want := single.run(0, time.Second)
+		for _, nodes := range []int{3, 12} {
+			b := newBench(trip)
+			b.SetShare(1 / float64(nodes))
+			got := b.run(1_200_000/nodes, 10*ms)
+			assert.LessOrEqual(t, nodes*got.mostInFlight, first.mostInFlight)
+			got = b.run(0, time.Second)
+			assert.LessOrEqual(t, nodes*got.mostInFlight, want.mostInFlight, "%d, %v", nodes, trip)
+			assert.Greater(t, nodes*got.sent, want.sent*9/10, "%d, %v", nodes, trip)
+		}
+	}
+}
+
+// TestNodeKeepsRoom checks that publishes whose replies take long leave room
+// for others in a node's small part of the slots.
+func TestNodeKeepsRoom(t *testing.T) {
+	for name, slow := range map[string]Ticket{
+		"held replies": {Lane: Further},
+		"retries":      {Lane: Retry},
+		"Push 2.0":     {Lane: Known, IsSilent: true},
+	} {
+		b := newBench(time.Minute)
+		b.SetShare(1.0 / 8)
+		for i := range 40 {
+			b.Add(Device{Node: strconv.Itoa(i)}, slow, false)
+		}
+		b.send(new(figures))
+		assert.Equal(t, 1, b.run(100, 10*ms).sent, name)
+	}
+}
+
 func TestStreamShrinksWithFirstLateReplies(t *testing.T) {
 	b := newStream()
 	b.capacity = 500

@@ -32,7 +32,7 @@ import (
 // stream its slots. So an early reply gives back a slot that a late one has
 // taken, and an overdue publish that is accepted excuses another overdue one.
 type window struct {
-	base  int     // the slots of the gate
+	base  int     // the slots of the gate, or a node's part of them
 	extra int     // the slots beyond them
 	share float64 // the argument of Queue.SetShare
 	round round
@@ -93,7 +93,7 @@ const (
 	relearnAfter = 10 * time.Second
 )
 
-// slots returns the number of slots, including those of the gate.
+// slots returns the number of slots, including the base.
 func (w *window) slots() int { return w.base + w.extra }
 
 // expire brings the load up to date, and closes the window if its round has
@@ -252,7 +252,7 @@ func (w *window) streamSlots() int {
 }
 
 // carriesStream reports whether the window is open, and the load alone would
-// fill the gate.
+// fill its base.
 func (w *window) carriesStream() bool {
 	return w.extra > 0 && w.load.slots(w.crowd.trip) > w.base
 }
@@ -260,7 +260,7 @@ func (w *window) carriesStream() bool {
 // part returns this node's part of a single server's slots.
 func (w *window) part(slots int) int { return int(float64(slots) * w.share) }
 
-// beginRound begins a round with the given slots, including those of the gate.
+// beginRound begins a round with the given slots, including the base.
 // If the crowd is over, it forgets what the service has shown, which may be
 // different next time.
 func (w *window) beginRound(slots int, now time.Time) {
