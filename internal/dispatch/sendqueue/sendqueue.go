@@ -141,14 +141,19 @@ func (q *Queue) Add(d Device, t Ticket, hadTurn bool) {
 // SetShare says which part of the service's publishes go through q, from 0 to
 // 1. The others belong to further nodes of a cluster. All publishes wait in the
 // same service, so q gets only that part of a single server's window, including
-// the slots with which the window begins.
+// the slots with which the window begins. But it keeps a quarter of those. With
+// fewer, a round has too few replies to judge the service, and a few ignored
+// devices would hold up the others.
 //
-// The gate keeps its size, because its other slots do not grow with a crowd's
-// replies. They are for calls, retries and silent publishes.
+// The gate keeps its size, because no window could give more slots to calls,
+// retries and silent publishes.
 func (q *Queue) SetShare(share float64) {
+	if !q.adapts {
+		return
+	}
 	w := &q.window
 	w.share = share
-	w.base = max(w.part(q.slots), 1)
+	w.base = max(w.part(q.slots), q.slots/4)
 }
 
 // Remove removes the notification of a device, if one waits.
@@ -226,11 +231,10 @@ func (q *Queue) findSlot(p *Publish, now time.Time) (_ slot, retryAt time.Time) 
 // isBaseFull reports whether a lane of first tries has used up the gate's slots
 // that belong to the window. Only a node of a cluster has further ones then.
 func (q *Queue) isBaseFull(lane Lane) bool {
-	base := q.window.base
-	if lane == Further && q.inBase[Further] >= furtherSlots(base) {
+	if lane == Further && !q.hasBaseForFurther() {
 		return true
 	}
-	return q.inBase[Known]+q.inBase[Further]+q.inBase[New] >= base
+	return q.inBase[Known]+q.inBase[Further]+q.inBase[New] >= q.window.base
 }
 
 // mayUseWindow reports whether p may get a slot of the window.
@@ -306,6 +310,11 @@ func (q *Queue) hasRoomForFurther() bool {
 	return q.used[Further]+q.used[Ignored] < furtherSlots(q.slots)
 }
 
+// hasBaseForFurther is like hasRoomForFurther, for the window's base.
+func (q *Queue) hasBaseForFurther() bool {
+	return q.inBase[Further] < furtherSlots(q.window.base)
+}
+
 // furtherSlots returns how many of the given slots the lane Further may use.
 func furtherSlots(slots int) int { return slots - (slots+2)/4 }
 
@@ -354,7 +363,8 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	newest := q.newest(Known)
 	// If only the lane Further is full, its replies may just be held back.
 	ignoresSome := q.used[Ignored] > 0 || q.waiting.has(Ignored)
-	if newest == nil && q.hasReplied && (ignoresSome || q.hasRoomForFurther()) {
+	isFurtherFull := !q.hasRoomForFurther() || !q.hasBaseForFurther()
+	if newest == nil && q.hasReplied && (ignoresSome || !isFurtherFull) {
 		newest = q.newest(Further)
 	}
 	if newest == nil && q.hasReplied {

@@ -20,9 +20,9 @@ import (
 //	average time of a reply   0.2 s   0.3 s   0.4 s   0.8 s
 //	factor for the slots      2       1.3     1       0.5
 //
-// Each failure takes a slot away at once. If more than one result in 32 shows
-// an overload, the slots shrink by a quarter, and grow only slowly for the rest
-// of the crowd.
+// Each failure takes a slot away at once. If more than one result in 32, and
+// more than two in all, show an overload, the slots shrink by a quarter. They
+// then grow only slowly for the rest of the crowd.
 //
 // A crowd gets at most 512 or 1,024 slots. A stream gets those that it keeps
 // busy, and up to as many again while it has a backlog. If that is more than a
@@ -193,7 +193,7 @@ func (w *window) count(now time.Time) {
 	if r.results < slots {
 		return
 	}
-	if r.overloads > slots/32 || r.accepted <= slots/2 {
+	if r.overloads > max(slots/32, 2) || r.accepted <= slots/2 {
 		c.overloaded = true
 		c.relearnAt = now.Add(relearnAfter)
 		w.beginRound(slots-slots/4, now)
@@ -209,7 +209,7 @@ func (w *window) count(now time.Time) {
 		// A stream keeps its slots, or the next round would have a backlog.
 		next = min(next, slots, max(slots-slots/4, w.streamSlots()))
 	} else if c.overloaded {
-		next = min(next, slots+slots/16)
+		next = min(next, slots+max(slots/16, 1))
 	}
 	isHeldBack := w.waiting > 0 && next <= slots+slots/8 && next < w.load.slots(average)
 	if isHeldBack && !now.Before(c.relearnAt) {
