@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"runtime"
+	"runtime/metrics"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,15 +25,16 @@ var phones = flag.Int("phones", 20_000, "the number of phones in BenchmarkMillio
 
 // BenchmarkMillion puts many phones to sleep on one server with SQLite, and
 // writes to each of them. Then it restarts the server, and writes to each
-// again. It reports the time of each part, and the heap afterwards. A million
-// phones take about four minutes:
+// again. It reports the time of each part, the heap afterwards, and the heap's
+// peak. A million phones take four to ten minutes:
 //
 //	go test -run '^$' -bench Million -benchtime 1x -timeout 1h -phones 1000000
 func BenchmarkMillion(b *testing.B) {
 	for b.Loop() {
 		playMillion(b, newSQLite(b), *phones, func(name string, part func()) {
 			began := time.Now()
-			part()
+			peak := peakHeap(part)
+			b.ReportMetric(float64(peak>>20), name+"-peak-MB")
 			b.ReportMetric(time.Since(began).Seconds(), name+"-s")
 			runtime.GC()
 			var stats runtime.MemStats
@@ -40,6 +42,30 @@ func BenchmarkMillion(b *testing.B) {
 			b.ReportMetric(float64(stats.HeapAlloc>>20), name+"-MB")
 		})
 	}
+}
+
+// peakHeap calls f, and returns the most bytes that a garbage collection has
+// counted as live meanwhile. These include the garbage that has arisen during
+// that collection.
+func peakHeap(f func()) (peak uint64) {
+	done := make(chan struct{})
+	var sampler sync.WaitGroup
+	sampler.Go(func() {
+		live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+		for {
+			metrics.Read(live)
+			peak = max(peak, live[0].Value.Uint64())
+			select {
+			case <-done:
+				return
+			case <-time.After(50 * time.Millisecond):
+			}
+		}
+	})
+	f()
+	close(done)
+	sampler.Wait()
+	return peak
 }
 
 // TestMillion is a small BenchmarkMillion.
