@@ -14,7 +14,7 @@ permissions:
 jobs:
   gate:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 180
     # The gate installs Debian's packages as root. Its tests mount file systems,
     # and make network namespaces.
     container:
