@@ -332,6 +332,17 @@ func TestStreamShrinksWithFirstLateReplies(t *testing.T) {
 	assert.Less(t, b.run(2000, time.Second).sent, 250, "of 500 replies")
 }
 
+// TestSlowdownWidensNoWindow lets the service slow down at each moment of a
+// round.
+func TestSlowdownWidensNoWindow(t *testing.T) {
+	for delay := time.Duration(0); delay < 450*ms; delay += 30 * ms {
+		b := newBench(400 * ms)
+		b.run(200, 16*time.Second+delay)
+		b.capacity = 20
+		assert.LessOrEqual(t, b.run(200, 3*time.Second).mostInFlight, 80+80/8, "after %v", delay)
+	}
+}
+
 // TestStreamDoesNotFloodWeakService lasts so long that the window learns the
 // round trip several times.
 func TestStreamDoesNotFloodWeakService(t *testing.T) {

@@ -46,6 +46,7 @@ type window struct {
 type round struct {
 	began     time.Time
 	slots     int // when it began
+	waiting   int // the notifications that waited then
 	taken     int // the slots that late replies have taken away
 	results   int
 	overloads int           // the results that were a sign of overload
@@ -205,18 +206,27 @@ func (w *window) count(now time.Time) {
 	}
 	// The service does slots publishes in the time average (Little's law).
 	next := int(time.Duration(slots) * c.allowed() / average)
-	if w.waiting == 0 {
+	needsMore := w.needsMore()
+	if !needsMore {
 		// A stream keeps its slots, or the next round would have a backlog.
 		next = min(next, slots, max(slots-slots/4, w.streamSlots()))
 	} else if c.overloaded {
 		next = min(next, slots+max(slots/16, 1))
 	}
-	isHeldBack := w.waiting > 0 && next <= slots+slots/8 && next < w.load.slots(average)
+	isHeldBack := needsMore && next <= slots+slots/8 && next < w.load.slots(average)
 	if isHeldBack && !now.Before(c.relearnAt) {
 		w.relearn(average, now)
 		return
 	}
 	w.beginRound(min(next, max(w.crowdSlots(), w.streamSlots())), now)
+}
+
+// needsMore reports whether the notifications that wait at the end of a round
+// call for more slots. In a stream, some must have waited at its beginning too.
+// A newer backlog can mean that the service has just slowed down, which the
+// round's replies do not show yet.
+func (w *window) needsMore() bool {
+	return w.waiting > 0 && (w.round.waiting > 0 || !w.carriesStream())
 }
 
 // relearn forgets what the service has shown. A stream does not end, so it
@@ -265,7 +275,7 @@ func (w *window) part(slots int) int { return int(float64(slots) * w.share) }
 // different next time.
 func (w *window) beginRound(slots int, now time.Time) {
 	w.extra = max(slots-w.base, 0)
-	w.round = round{began: now, slots: w.slots()}
+	w.round = round{began: now, slots: w.slots(), waiting: w.waiting}
 	if w.extra == 0 && w.waiting == 0 {
 		w.crowd = crowd{}
 	}
