@@ -104,6 +104,42 @@ func TestKeepInLivelyChat(t *testing.T) {
 	})
 }
 
+// TestKeepOverdue archives a message for a hibernated session, and never queues
+// it. KeepLate must count from the message, and not from the event that the
+// Engine raises two seconds later. A later notification counts as new again.
+func TestKeepOverdue(t *testing.T) {
+	for interval, want := range map[time.Duration][]string{
+		time.Second:      {"2s kept", "1m2s kept"},
+		10 * time.Second: {"11s kept", "1m11s kept"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			var got []string
+			isKept := false
+			store := afterKeep(NewMemoryStore(), func(state []byte) error {
+				if state != nil && !isKept {
+					got = append(got, fmt.Sprint(time.Since(began), " kept"))
+				}
+				isKept = state != nil
+				return nil
+			})
+			e := newEngine(t, Config{
+				Publisher: acceptAfter(20 * time.Second), Store: store,
+				Policy: Policy{MinInterval: interval},
+			})
+			handle(t, e, SessionOpen{Session: phoneSession},
+				PushEnable{Session: phoneSession, Key: phone},
+				HibernationStart{Session: phoneSession},
+				ArchiveAdded{Account: juliet, Stanza: message("m1")})
+			pass(time.Minute)
+			handle(t, e, SessionClose{Session: phoneSession}, offline("m2"))
+			pass(time.Minute)
+			assert.Equal(t, want, got)
+			require.NoError(t, e.Close(t.Context()))
+		})
+	}
+}
+
 // TestKeepInBurst sends notifications while their snapshots wait for a slow
 // Store. Those snapshots must stop waiting, because a million of them would
 // take much memory.
