@@ -16,6 +16,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -301,6 +302,17 @@ func FuzzHandleReply(f *testing.F) {
 		}
 		cancel()
 	})
+}
+
+// TestRouterIsCollected uses a Router for one publish, as mellium.Publisher
+// does. If it outlived a collection, a stream of them would enlarge the heap.
+func TestRouterIsCollected(t *testing.T) {
+	r := &Router{Host: "example.com"}
+	r.Send = func(context.Context, string, []byte) error { return io.ErrClosedPipe }
+	require.ErrorIs(t, r.Publish(t.Context(), full()), ErrNotReached)
+	used := weak.Make(r)
+	runtime.GC()
+	assert.Nil(t, used.Value())
 }
 
 func BenchmarkRouter(b *testing.B) {
