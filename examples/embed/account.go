@@ -5,6 +5,8 @@ import (
 	"crypto/subtle"
 	"log"
 
+	"mellium.im/xmpp/jid"
+
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/embed/xmpp"
 	"github.com/xmpp-push/push/wishes"
@@ -59,14 +61,17 @@ func (s *server) handleIQ(x *session, iq xmpp.Element) {
 		s.send(x, a.Archive.Query(iq)...)
 	case space == "urn:xmpp:mam:2" && iq.To == room && a.IsMember:
 		s.send(x, s.Room.Query(iq)...)
-	case r.Item.ID != "": // a bookmark (XEP-0402), of which only the settings are kept
+	case r.Publish.Node == "urn:xmpp:bookmarks:1": // XEP-0402; only the settings are kept
+		chat, chatErr := jid.Parse(r.Publish.Item.ID)
 		settings, err := wishes.ParseChatSettings(iq.XML())
-		if err != nil {
+		if chatErr != nil || err != nil {
 			s.send(x, iq.Refusal("bad-request"))
 			return
 		}
-		a.Settings[r.Item.ID] = settings
-		s.host.Raise(push.ChatChanged{Account: x.Account, Chat: r.Item.ID})
+		a.Settings[chat.String()] = settings
+		s.host.Raise(push.ChatChanged{Account: x.Account, Chat: chat.String()})
+		s.send(x, iq.Result(""))
+	case r.Publish.Node == "urn:xmpp:mds:displayed:0": // XEP-0490; FromClient has read it
 		s.send(x, iq.Result(""))
 	case space == "jabber:iq:register" && r.Password != "" && s.admits(x.conn): // XEP-0077 §3.3
 		a.Password = r.Password

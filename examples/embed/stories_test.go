@@ -117,10 +117,13 @@ func (s *story) receives(c *peer.Client, text string) bool {
 
 func TestMute(t *testing.T) {
 	const bookmark = `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
-		`<publish node="urn:xmpp:bookmarks:1"><item id="` + room + `">` +
+		`<publish node="urn:xmpp:bookmarks:1"><item id="Team@Rooms.` + domain + `">` +
 		`<conference xmlns="urn:xmpp:bookmarks:1"><extensions>` +
 		`<notify xmlns="urn:xmpp:notification-settings:1"><%s/></notify>` +
 		`</extensions></conference></item></publish></pubsub>`
+	const marker = `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
+		`<publish node="urn:xmpp:mds:displayed:0"><item id="` + room + `">` +
+		`<displayed xmlns="urn:xmpp:mds:displayed:0"/></item></publish></pubsub>`
 	play(t, func(t *testing.T, s *story) {
 		s.phone().Drop()
 		nurse := s.connect("nurse", "laptop")
@@ -135,6 +138,9 @@ func TestMute(t *testing.T) {
 			s.write(nurse, line)
 			assert.Equal(t, step.rings, s.rings(), step.setting)
 		}
+		require.Equal(t, "result", s.set(laptop, juliet, marker))
+		s.write(nurse, line)
+		assert.Zero(t, s.rings(), "a read marker is no bookmark")
 	})
 }
 

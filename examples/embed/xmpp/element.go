@@ -49,9 +49,12 @@ type Request struct {
 	Resource string `xml:"resource"`
 	Password string `xml:"password"`
 	QueryID  string `xml:"queryid,attr"`
-	Item     struct {
-		ID string `xml:"id,attr"`
-	} `xml:"publish>item"`
+	Publish  struct {
+		Node string `xml:"node,attr"`
+		Item struct {
+			ID string `xml:"id,attr"`
+		} `xml:"item"`
+	} `xml:"publish"`
 }
 
 // Request returns the zero Request if e has no payload.
