@@ -104,13 +104,18 @@ func TestKeepInLivelyChat(t *testing.T) {
 	})
 }
 
-// TestKeepOverdue archives a message for a hibernated session, and never queues
-// it. KeepLate must count from the message, and not from the event that the
-// Engine raises two seconds later. A later notification counts as new again.
-func TestKeepOverdue(t *testing.T) {
-	for interval, want := range map[time.Duration][]string{
-		time.Second:      {"2s kept", "1m2s kept"},
-		10 * time.Second: {"11s kept", "1m11s kept"},
+// TestKeepAfterLag archives a message for a hibernated session, and queues it
+// late or never. KeepLate must count from the message, and not from the event
+// that notifies. A later notification counts as new again.
+func TestKeepAfterLag(t *testing.T) {
+	const never = time.Minute
+	for _, c := range []struct {
+		lag, interval time.Duration
+		want          []string
+	}{
+		{1500 * time.Millisecond, time.Second, []string{"2s kept", "1m2s kept"}},
+		{never, time.Second, []string{"2s kept", "1m2s kept"}},
+		{never, 10 * time.Second, []string{"11s kept", "1m11s kept"}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
@@ -125,16 +130,20 @@ func TestKeepOverdue(t *testing.T) {
 			})
 			e := newEngine(t, Config{
 				Publisher: acceptAfter(20 * time.Second), Store: store,
-				Policy: Policy{MinInterval: interval},
+				Policy: Policy{MinInterval: c.interval},
 			})
 			handle(t, e, SessionOpen{Session: phoneSession},
 				PushEnable{Session: phoneSession, Key: phone},
 				HibernationStart{Session: phoneSession},
 				ArchiveAdded{Account: juliet, Stanza: message("m1")})
-			pass(time.Minute)
+			pass(c.lag)
+			if c.lag != never {
+				handle(t, e, StanzaQueued{Session: phoneSession, Stanza: message("m1")})
+				pass(time.Minute - c.lag)
+			}
 			handle(t, e, SessionClose{Session: phoneSession}, offline("m2"))
 			pass(time.Minute)
-			assert.Equal(t, want, got)
+			assert.Equal(t, c.want, got)
 			require.NoError(t, e.Close(t.Context()))
 		})
 	}
