@@ -149,10 +149,7 @@ func TestCrowdSharesWindow(t *testing.T) {
 		announce(t, nodes, phones)
 		time.Sleep(50 * time.Second)
 	})
-	// Like a single server, a node whose slots are stuck for a second sends one
-	// more publish, to see whether the service ignores the others.
-	assert.LessOrEqual(t, s.mostOpen, 512+3)
-	assert.GreaterOrEqual(t, s.mostOpen, 488)
+	assert.InDelta(t, 500, s.mostOpen, 12)
 	assert.Len(t, s.taken, phones)
 	assert.Equal(t, phones, s.publishes)
 }

@@ -17,8 +17,7 @@ import (
 //     Limits.ProbeEvery after the last missing reply. For up to 15 minutes,
 //     only one publish and its hooks may then run at a time.
 //   - If a service ignores up to Slots devices, the first tries of the others
-//     wait at most two seconds. A node of a cluster can bear only its part of
-//     these devices (Queue.SetShare).
+//     wait at most two seconds.
 
 // A gate grants the slots of a push service, and is a circuit breaker. If the
 // service stops replying, it is broken, and the gate admits only the publishes

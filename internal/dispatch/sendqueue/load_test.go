@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
 // A bench plays a Queue with default limits and its push service, in steps of
@@ -236,93 +235,16 @@ func TestShare(t *testing.T) {
 	assert.Equal(t, 4096/8, b.run(1500, 20*time.Second).mostInFlight)
 }
 
-// TestNodesAreLikeOneServer compares nodes with a single server that has their
-// whole crowd. A nearby service hardly opens the window.
-func TestNodesAreLikeOneServer(t *testing.T) {
-	for _, trip := range []time.Duration{10 * ms, 20 * ms, 200 * ms} {
-		single := newBench(trip)
-		first := single.run(1_200_000, 10*ms)
-		want := single.run(0, time.Second)
-		for _, nodes := range []int{2, 3, 4} {
-			b := newBench(trip)
-			b.SetShare(1 / float64(nodes))
-			got := b.run(1_200_000/nodes, 10*ms)
-			assert.LessOrEqual(t, nodes*got.mostInFlight, first.mostInFlight)
-			got = b.run(0, time.Second)
-			assert.LessOrEqual(t, nodes*got.mostInFlight, want.mostInFlight, "%d, %v", nodes, trip)
-			assert.Greater(t, nodes*got.sent, want.sent*9/10, "%d, %v", nodes, trip)
-		}
-	}
-}
-
-// TestSmallWindowOpens gives nodes a crowd. Their rounds have few replies, so
-// single refusals and scattered times must not keep their windows shut.
-func TestSmallWindowOpens(t *testing.T) {
-	for name, trouble := range map[string]func(*bench, *rand.Rand){
-		"refusals": func(b *bench, random *rand.Rand) {
-			b.result = func(uint64) Result {
-				if random.IntN(100) == 0 {
-					return Refused
-				}
-				return Accepted
-			}
-		},
-		"scatter": func(b *bench, random *rand.Rand) {
-			b.trip = 600 * ms
-			b.scatter = func() float64 { return math.Exp(0.3 * random.NormFloat64()) }
-		},
-	} {
-		longestWait := func(nodes int) time.Duration {
-			b := newBench(200 * ms)
-			b.SetShare(1 / float64(nodes))
-			trouble(b, rand.New(rand.NewPCG(1, 2)))
-			b.run(2_000_000/nodes, 10*ms)
-			return b.run(0, 5*time.Minute).wait
-		}
-		single := longestWait(1)
-		for _, nodes := range []int{3, 5, 12} {
-			assert.Less(t, longestWait(nodes), single*3/2, "%s, %d nodes", name, nodes)
-		}
-	}
-}
-
-// TestHeldRepliesLeaveNodeRoom checks that the publishes beyond the limit do
-// not take the slots that the lane Further must leave to others.
-func TestHeldRepliesLeaveNodeRoom(t *testing.T) {
-	b := newBench(200 * ms)
+// TestNodeKeepsGate gives one of three nodes a service for which no window
+// opens. The load needs 50 slots.
+func TestNodeKeepsGate(t *testing.T) {
+	b := newBench(2500 * ms)
 	b.SetShare(1.0 / 3)
-	b.run(100, 10*ms)
-	b.run(0, time.Second)
-	b.trip = 20 * time.Second
-	for range 100 {
-		b.add(Further)
+	var longest time.Duration
+	for range 1200 {
+		longest = max(longest, b.run(100, 10*ms).wait, b.run(0, 40*ms).wait)
 	}
-	for range 15 {
-		b.send(new(figures))
-		b.run(0, time.Second)
-	}
-	b.add(New)
-	p, _ := b.Next(b.now)
-	require.NotNil(t, p)
-	assert.Equal(t, New, p.Lane)
-}
-
-// TestNodeKeepsRoom checks that publishes whose replies take long leave room
-// for others in a node's small part of the slots.
-func TestNodeKeepsRoom(t *testing.T) {
-	for name, slow := range map[string]Ticket{
-		"held replies": {Lane: Further},
-		"retries":      {Lane: Retry},
-		"Push 2.0":     {Lane: Known, IsSilent: true},
-	} {
-		b := newBench(time.Minute)
-		b.SetShare(1.0 / 8)
-		for i := range 40 {
-			b.Add(Device{Node: strconv.Itoa(i)}, slow, false)
-		}
-		b.send(new(figures))
-		assert.Equal(t, 1, b.run(100, 10*ms).sent, name)
-	}
+	assert.Zero(t, longest)
 }
 
 func TestStreamShrinksWithFirstLateReplies(t *testing.T) {

@@ -97,7 +97,6 @@ type Queue struct {
 	turns    turns
 	sent     list          // the publishes with a slot of the gate, oldest first
 	used     [numLanes]int // the number of these publishes, by lane
-	inBase   [numLanes]int // the part of used that could have a slot of the window
 	beyond   list          // the publishes with a slot of the window, oldest first
 	lent     int           // the number of publishes that have lent their slot
 	ready    placeLists    // those that need a slot again
@@ -140,21 +139,11 @@ func (q *Queue) Add(d Device, t Ticket, hadTurn bool) {
 
 // SetShare says which part of the service's publishes go through q, from 0 to
 // 1. The others belong to further nodes of a cluster. All publishes wait in the
-// same service, so q gets only that part of a single server's window, including
-// the slots with which the window begins. But it keeps a quarter of those. With
-// fewer, a round has too few replies to judge the service, and a few ignored
-// devices would hold up the others.
+// same service, so q gets only that part of a single server's window.
 //
-// The gate keeps its size, because no window could give more slots to calls,
-// retries and silent publishes.
-func (q *Queue) SetShare(share float64) {
-	if !q.adapts {
-		return
-	}
-	w := &q.window
-	w.share = share
-	w.base = max(w.part(q.slots), q.slots/4)
-}
+// The gate keeps all its slots. No window opens for a service that is slow or
+// holds its replies back, so a part of the gate would delay its first tries.
+func (q *Queue) SetShare(share float64) { q.window.share = share }
 
 // Remove removes the notification of a device, if one waits.
 func (q *Queue) Remove(d Device) {
@@ -212,8 +201,7 @@ func (q *Queue) findSlot(p *Publish, now time.Time) (_ slot, retryAt time.Time) 
 	switch {
 	case p.Lane == Call:
 		ok = q.gate.admitCall()
-	case q.mayUseWindow(p) && q.isBaseFull(p.Lane):
-	case q.mayUseWindow(p) && q.beyond.len > w.extra && q.sent.len+q.beyond.len >= w.slots():
+	case q.beyond.len > w.extra && q.sent.len+q.beyond.len >= q.slots+w.extra && q.mayUseWindow(p):
 		// The window has shrunk. If the gate's slots did not wait for that, a
 		// service that refuses at once would refuse the whole crowd.
 	case p.Lane != Further || q.hasRoomForFurther():
@@ -226,15 +214,6 @@ func (q *Queue) findSlot(p *Publish, now time.Time) (_ slot, retryAt time.Time) 
 		return windowSlot, time.Time{}
 	}
 	return noSlot, retryAt
-}
-
-// isBaseFull reports whether a lane of first tries has used up the gate's slots
-// that belong to the window. Only a node of a cluster has further ones then.
-func (q *Queue) isBaseFull(lane Lane) bool {
-	if lane == Further && !q.hasBaseForFurther() {
-		return true
-	}
-	return q.inBase[Known]+q.inBase[Further]+q.inBase[New] >= q.window.base
 }
 
 // mayUseWindow reports whether p may get a slot of the window.
@@ -307,16 +286,8 @@ func (q *Queue) endLoan(p *Publish) {
 
 // hasRoomForFurther reports whether the lane Further may take another slot.
 func (q *Queue) hasRoomForFurther() bool {
-	return q.used[Further]+q.used[Ignored] < furtherSlots(q.slots)
+	return q.used[Further]+q.used[Ignored] < q.slots-(q.slots+2)/4
 }
-
-// hasBaseForFurther is like hasRoomForFurther, for the window's base.
-func (q *Queue) hasBaseForFurther() bool {
-	return q.inBase[Further] < furtherSlots(q.window.base)
-}
-
-// furtherSlots returns how many of the given slots the lane Further may use.
-func furtherSlots(slots int) int { return slots - (slots+2)/4 }
 
 // uncounted returns how many publishes in flight do not count when a lane asks
 // for a slot. The result is negative if the lane must leave slots free.
@@ -363,8 +334,7 @@ func (q *Queue) takeExtra(now time.Time) (*Publish, time.Time) {
 	newest := q.newest(Known)
 	// If only the lane Further is full, its replies may just be held back.
 	ignoresSome := q.used[Ignored] > 0 || q.waiting.has(Ignored)
-	isFurtherFull := !q.hasRoomForFurther() || !q.hasBaseForFurther()
-	if newest == nil && q.hasReplied && (ignoresSome || !isFurtherFull) {
+	if newest == nil && q.hasReplied && (ignoresSome || q.hasRoomForFurther()) {
 		newest = q.newest(Further)
 	}
 	if newest == nil && q.hasReplied {
@@ -413,17 +383,9 @@ func (q *Queue) take(p *Publish, s slot, now time.Time) *Publish {
 		q.beyond.pushBack(p)
 	} else {
 		q.sent.pushBack(p)
-		q.countUse(p, 1)
+		q.used[p.Lane]++
 	}
 	return p
-}
-
-// countUse adds n to the numbers of the gate's publishes that are like p.
-func (q *Queue) countUse(p *Publish, n int) {
-	q.used[p.Lane] += n
-	if p.isForWindow() {
-		q.inBase[p.Lane] += n
-	}
 }
 
 // A Result is what a publish has shown about its service.
@@ -533,7 +495,7 @@ func (q *Queue) vacate(p *Publish) {
 		q.beyond.remove(p)
 	} else {
 		q.sent.remove(p)
-		q.countUse(p, -1)
+		q.used[p.Lane]--
 	}
 	p.slot = noSlot
 }

@@ -20,9 +20,9 @@ import (
 //	average time of a reply   0.2 s   0.3 s   0.4 s   0.8 s
 //	factor for the slots      2       1.3     1       0.5
 //
-// Each failure takes a slot away at once. If more than one result in 32, and
-// more than two in all, show an overload, the slots shrink by a quarter. They
-// then grow only slowly for the rest of the crowd.
+// Each failure takes a slot away at once. If more than one result in 32 shows
+// an overload, the slots shrink by a quarter, and grow only slowly for the rest
+// of the crowd.
 //
 // A crowd gets at most 512 or 1,024 slots. A stream gets those that it keeps
 // busy, and up to as many again while it has a backlog. If that is more than a
@@ -32,7 +32,7 @@ import (
 // stream its slots. So an early reply gives back a slot that a late one has
 // taken, and an overdue publish that is accepted excuses another overdue one.
 type window struct {
-	base  int     // the slots of the gate, or a node's part of them
+	base  int     // the slots of the gate
 	extra int     // the slots beyond them
 	share float64 // the argument of Queue.SetShare
 	round round
@@ -94,7 +94,7 @@ const (
 	relearnAfter = 10 * time.Second
 )
 
-// slots returns the number of slots, including the base.
+// slots returns the number of slots, including those of the gate.
 func (w *window) slots() int { return w.base + w.extra }
 
 // expire brings the load up to date, and closes the window if its round has
@@ -194,7 +194,7 @@ func (w *window) count(now time.Time) {
 	if r.results < slots {
 		return
 	}
-	if r.overloads > max(slots/32, 2) || r.accepted <= slots/2 {
+	if r.overloads > slots/32 || r.accepted <= slots/2 {
 		c.overloaded = true
 		c.relearnAt = now.Add(relearnAfter)
 		w.beginRound(slots-slots/4, now)
@@ -211,7 +211,7 @@ func (w *window) count(now time.Time) {
 		// A stream keeps its slots, or the next round would have a backlog.
 		next = min(next, slots, max(slots-slots/4, w.streamSlots()))
 	} else if c.overloaded {
-		next = min(next, slots+max(slots/16, 1))
+		next = min(next, slots+slots/16)
 	}
 	isHeldBack := needsMore && next <= slots+slots/8 && next < w.load.slots(average)
 	if isHeldBack && !now.Before(c.relearnAt) {
@@ -262,7 +262,7 @@ func (w *window) streamSlots() int {
 }
 
 // carriesStream reports whether the window is open, and the load alone would
-// fill its base.
+// fill the gate.
 func (w *window) carriesStream() bool {
 	return w.extra > 0 && w.load.slots(w.crowd.trip) > w.base
 }
@@ -270,7 +270,7 @@ func (w *window) carriesStream() bool {
 // part returns this node's part of a single server's slots.
 func (w *window) part(slots int) int { return int(float64(slots) * w.share) }
 
-// beginRound begins a round with the given slots, including the base.
+// beginRound begins a round with the given slots, including those of the gate.
 // If the crowd is over, it forgets what the service has shown, which may be
 // different next time.
 func (w *window) beginRound(slots int, now time.Time) {
