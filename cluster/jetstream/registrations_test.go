@@ -3,6 +3,7 @@ package jetstream
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -234,6 +235,41 @@ func TestBehindAfterDisconnect(t *testing.T) {
 		time.Sleep(50 * time.Millisecond)
 	}
 	assert.True(t, n.isBehind() || time.Since(reconnected) >= timing.StaleLeader)
+}
+
+// TestSessionsOfMissedRegistration opens sessions on a node that has missed
+// their accounts' registrations, as can happen just after it has joined.
+func TestSessionsOfMissedRegistration(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	conn, svc := newNATS(t), new(double.Publisher)
+	owner := join(t, conn, "a", svc)
+	for _, account := range []string{juliet, nurse} {
+		id := push.SessionID{Account: account, ID: "s1"}
+		handle(t, owner, push.SessionOpen{Session: id, JID: account + "/phone"})
+		handle(t, owner, push.PushEnable{Session: id, Key: phone})
+		handle(t, owner, push.SessionClose{Session: id})
+	}
+	// With this lease, the node stays behind, and takes no partition.
+	n := join(t, conn, "b", svc, func(c *Config) { c.Lease = time.Hour })
+	for _, l := range n.partitions {
+		l.queue.forgetRegistrations()
+	}
+
+	handle(t, n, push.SessionOpen{Session: session("s2"), JID: juliet + "/phone"})
+	handle(t, n, push.HibernationStart{Session: session("s2")})
+	handle(t, n, push.StanzaQueued{Session: session("s2"), Stanza: message("m1").Stanza})
+	assert.Equal(t, juliet, awaitSent(t, svc, 1).Account)
+
+	quiet := push.SessionID{Account: nurse, ID: "s2"}
+	handle(t, n, push.SessionOpen{Session: quiet, JID: nurse + "/phone"})
+	last := n.registrations.revision
+	require.NoError(t, n.entries(t.Context(), 0, last, n.readEntry))
+	require.Eventually(t, func() bool {
+		st, err := owner.Inspect(t.Context(), nurse)
+		isBound := func(s push.SessionStatus) bool { return s.ID == quiet.ID && s.IsBound }
+		return err == nil && slices.ContainsFunc(st.Sessions, isBound)
+	}, time.Minute, 10*time.Millisecond, "the session has not got its registration")
 }
 
 // TestNATSStoreReplaced replaces the store of NATS by an empty one. A node that

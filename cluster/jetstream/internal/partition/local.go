@@ -46,6 +46,9 @@ type localSession struct {
 	inRoom     push.Fact  // HibernationStart.InRoom
 	presence   push.Event // the latest SessionPresence, or nil
 	announced  bool       // the log knows the session
+	// beganBehind is set if the session began on this node while the node was
+	// behind. It can then be newer than a registration that the node has missed.
+	beganBehind bool
 }
 
 // NewLocal returns an empty Local.
@@ -203,7 +206,10 @@ func (l *Local) remove(id push.SessionID) {
 // session of ev yet, the first event announces the session.
 //
 // If behind is set, this node may have missed changes of registrations. Events
-// then assumes that the account has registrations.
+// then assumes that the account has registrations. But a session that begins
+// meanwhile is announced only when it has an alert, or by Overlooked. Each node
+// is behind when it starts, and the log would otherwise have to follow all the
+// sessions of that time until they end.
 func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 	id := ev.Subject()
 	s := l.session(id)
@@ -218,14 +224,52 @@ func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 		return append(list, ev)
 	case push.SessionOpen, push.SessionRestored, push.SessionClose:
 	default:
-		if s != nil && l.Registered(id.Account) {
+		switch {
+		case s == nil:
+		case l.Registered(id.Account):
 			list = s.announce(id.Account, true)
+		case behind && s.beganBehind && hasAlert(ev):
+			list = s.announce(id.Account, false)
 		}
 	}
 	if !l.apply(ev, behind) {
 		return nil
 	}
 	return append(list, ev)
+}
+
+// hasAlert reports whether an event of a session has a stanza that can alert
+// the user.
+func hasAlert(ev push.Event) bool {
+	isAlert := func(st push.Stanza) bool { return st.Class > push.ClassPlain }
+	switch ev := ev.(type) {
+	case push.StanzaQueued:
+		return isAlert(ev.Stanza)
+	case push.AckDelayed:
+		return slices.ContainsFunc(ev.Stanzas, isAlert)
+	case push.HibernationStart:
+		return slices.ContainsFunc(ev.Stanzas, isAlert)
+	default:
+		return false
+	}
+}
+
+// Overlooked announces the sessions that the log lacks because this node has
+// missed the registrations of their account. It must be called after Register.
+// If behind is not set, the node has missed nothing. The sessions are then older
+// than the registrations, and are announced with their next event.
+func (l *Local) Overlooked(account string, behind bool) (list []push.Event) {
+	if !l.Registered(account) {
+		return nil
+	}
+	for _, s := range l.sessions[account] {
+		if behind && s.beganBehind && !s.announced {
+			list = append(list, s.announce(account, false)...)
+			list = s.appendUnadvised(list, account)
+		}
+		s.beganBehind = false
+	}
+	return list
 }
 
 // announceDevice announces the connected sessions of a device, so that a
@@ -282,12 +326,17 @@ func (l *Local) apply(ev push.Event, behind bool) (needed bool) {
 	case push.SessionOpen:
 		l.remove(id) // the host may have reused the ID
 		s = &localSession{id: id.ID, jid: ev.JID, client: ev.Client, announced: registered}
+		s.beganBehind = behind
 		l.add(id.Account, s)
 	case push.SessionRestored:
 		// Package pushhost restores a session after an event of it has failed.
-		unadvised := s != nil && s.unadvised
+		known := s
 		s = newRestored(ev)
-		s.unadvised = unadvised
+		s.beganBehind = behind
+		if known != nil {
+			s.unadvised = known.unadvised
+			s.beganBehind = known.beganBehind
+		}
 		s.announced = registered || ev.IsBound
 		l.add(id.Account, s)
 	case push.SessionClose:
@@ -460,11 +509,16 @@ func (l *Local) RestoredPresences() (list []push.Event) {
 func (l *Local) Unadvised() (list []push.Event) {
 	for account, sessions := range l.sessions {
 		for _, s := range sessions {
-			if s.announced && s.hibernated && s.unadvised && s.until.IsZero() {
-				id := push.SessionID{Account: account, ID: s.id}
-				list = append(list, push.HibernationStart{Session: id})
-			}
+			list = s.appendUnadvised(list, account)
 		}
 	}
 	return list
+}
+
+// appendUnadvised appends the session's event for Unadvised, if it needs one.
+func (s *localSession) appendUnadvised(list []push.Event, account string) []push.Event {
+	if !s.announced || !s.hibernated || !s.unadvised || !s.until.IsZero() {
+		return list
+	}
+	return append(list, push.HibernationStart{Session: push.SessionID{Account: account, ID: s.id}})
 }

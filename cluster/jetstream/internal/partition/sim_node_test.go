@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -63,8 +64,8 @@ func (n *simNode) catchUp() {
 		began := n.clock()
 		n.in(s.delay(), func() {
 			n.checkSettings(began)
-			for a, has := range s.known {
-				n.local.Register(a, has, s.knownRev[a])
+			for _, a := range slices.Sorted(maps.Keys(s.known)) {
+				n.register(a, s.known[a], s.knownRev[a])
 			}
 			n.members.LogReached(n.clock())
 			if !n.members.MayReadOldData(n.clock()) {
@@ -73,6 +74,14 @@ func (n *simNode) catchUp() {
 		})
 	}
 	n.in(simLease/4, n.catchUp)
+}
+
+// register is like logQueue.updateRegistrations in package jetstream.
+func (n *simNode) register(account string, has bool, rev uint64) {
+	n.local.Register(account, has, rev)
+	for _, ev := range n.local.Overlooked(account, n.behind()) {
+		n.enqueue(ev, nil)
+	}
 }
 
 // checkSettings is like the function in package jetstream.
@@ -116,7 +125,7 @@ func (w *simWorld) tell(o *simNode, account string, has bool, rev uint64, until 
 	}
 	if !w.n.cut && !o.cut && !s.apart(w.n, o) && !(s.cfg.faults && s.busy && s.r.IntN(20) == 0) {
 		o.in(s.delay(), func() {
-			o.local.Register(account, has, rev)
+			o.register(account, has, rev)
 			w.n.in(s.delay(), heard)
 			heard = func() {}
 		})
