@@ -29,8 +29,8 @@ type Status struct {
 	// accepted the last message.
 	Refusing time.Time
 	// Behind is set while the node possibly lacks some registrations, such as
-	// after its start. Meanwhile it treats every account as if it had
-	// registrations.
+	// after its start. Meanwhile it adds the messages of all accounts to the
+	// log.
 	Behind bool
 	// Copies is the number of servers that should store the log. LateCopies are
 	// the servers that may lack a part of the log, the snapshots or the

@@ -219,6 +219,9 @@ func (r *bucketReader) catchUp(ctx context.Context) error {
 	if !n.members.MayReadOldData(time.Now()) {
 		r.readAt.Store(int64(began.Sub(n.started)))
 	}
+	for _, l := range n.partitions {
+		l.queue.registrationsRead()
+	}
 	return nil
 }
 

@@ -272,6 +272,26 @@ func TestSessionsOfMissedRegistration(t *testing.T) {
 	}, time.Minute, 10*time.Millisecond, "the session has not got its registration")
 }
 
+// Sessions without push begin while their node is behind. Once it has caught up,
+// not even their alerts reach the log.
+func TestSessionsStayLocalAfterCatchingUp(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	n := join(t, newNATS(t), "a", acceptAll, func(c *Config) { c.Lease = time.Second })
+	var sessions []push.SessionID // one for each try, because an alert announces it
+	for i := range 600 {
+		id := push.SessionID{Account: userAccount(i), ID: "s1"}
+		handle(t, n, push.SessionOpen{Session: id})
+		sessions = append(sessions, id)
+	}
+	stanzas := []push.Stanza{message("m1").Stanza}
+	require.Eventually(t, func() bool {
+		d, _ := n.Handle(t.Context(), push.AckDelayed{Session: sessions[0], Stanzas: stanzas})
+		sessions = sessions[1:]
+		return d.Reason == push.ReasonNoRegistration
+	}, 50*time.Second, 100*time.Millisecond)
+}
+
 // TestNATSStoreReplaced replaces the store of NATS by an empty one. A node that
 // was running before refuses events until another node has created the streams
 // again. It then continues, ignores what it has read from the old streams, and

@@ -41,6 +41,9 @@ func TestAlertWhileBehind(t *testing.T) {
 				}
 				assert.Equal(t, 1, s.alerts(time.Minute))
 
+				// The log follows the session, even if pushhost has restored it.
+				l.CaughtUp()
+				s.happens(nodeA, l.Events(beginnings["restored"], false)...)
 				s.happens(nodeA, l.Events(push.SessionClose{Session: nextLogin}, false)...)
 				assert.Empty(t, s.Inspect(nextLogin.Account).Sessions)
 			})
@@ -56,39 +59,57 @@ func TestOverlooked(t *testing.T) {
 			s.happens(nodeB, push.SessionClose{Session: julietsPhone})
 			l.Events(login, true)
 			l.Events(push.HibernationStart{Session: nextLogin}, true)
-			require.Empty(t, l.Overlooked(nextLogin.Account, true), "it knows no registration")
+			require.Empty(t, l.Overlooked(nextLogin.Account), "it knows no registration")
 
 			l.Register(nextLogin.Account, true, 1)
-			s.happens(nodeA, l.Overlooked(nextLogin.Account, true)...)
+			s.happens(nodeA, l.Overlooked(nextLogin.Account)...)
 			sessions := s.Inspect(nextLogin.Account).Sessions
 			require.Len(t, sessions, 1)
 			assert.True(t, sessions[0].IsBound)
 			assert.True(t, sessions[0].Extended)
-			assert.Empty(t, l.Overlooked(nextLogin.Account, true))
+			assert.Empty(t, l.Overlooked(nextLogin.Account))
 		})
 	}
 }
 
-// A session is older than a registration, unless its node was behind both when
-// the session began and when the registration arrives. An older session must
-// not take the registration from its device's new one.
+// An alert does not keep a session in a room from being extended.
+func TestOverlookedIsExtendedAfterAlert(t *testing.T) {
+	s, l := newStory(t), NewLocal()
+	s.happens(nodeB, push.SessionClose{Session: julietsPhone})
+	l.Events(beginnings["opened"], true)
+	l.Events(push.HibernationStart{Session: nextLogin, InRoom: push.FactYes}, true)
+	line := push.StanzaQueued{Session: nextLogin, Stanza: fromRoom("m1").Stanza}
+	s.happens(nodeA, l.Events(line, true)...)
+	require.Equal(t, 1, s.alerts(time.Minute))
+	assert.True(t, s.Inspect(nextLogin.Account).Sessions[0].Extended)
+}
+
+// A session that is known to be older than the registration must not take it
+// from its device's new session.
 func TestNotOverlooked(t *testing.T) {
-	for name, behind := range map[string]struct{ atLogin, later bool }{
-		"caught up":   {atLogin: true},
-		"fell behind": {later: true},
+	login := beginnings["opened"]
+	for name, before := range map[string]func(l *Local){
+		"the node fell behind later": func(l *Local) { l.Events(login, false) },
+		"the node has caught up": func(l *Local) {
+			l.Events(login, true)
+			l.CaughtUp()
+		},
+		"another session has enabled push": func(l *Local) {
+			l.Events(login, true)
+			l.Events(push.PushEnable{Session: julietsPhone}, true)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := NewLocal()
-			l.Events(beginnings["opened"], behind.atLogin)
+			before(l)
 			l.Events(beginnings["restored"], true) // as pushhost does after a failure
 			alert := push.AckDelayed{Session: nextLogin, Stanzas: []push.Stanza{fromRomeo("m1").Stanza}}
-			require.Empty(t, l.Events(alert, behind.later))
+			require.Empty(t, l.Events(alert, true))
 
 			s := newStory(t)
 			l.Register(nextLogin.Account, true, 1)
-			require.Empty(t, l.Overlooked(nextLogin.Account, behind.later))
-			require.Empty(t, l.Overlooked(nextLogin.Account, true), "at a further change")
-			s.happens(nodeA, l.Events(alert, behind.later)...)
+			require.Empty(t, l.Overlooked(nextLogin.Account))
+			s.happens(nodeA, l.Events(alert, true)...)
 			sessions := s.Inspect(nextLogin.Account).Sessions
 			assert.True(t, findSession(sessions, julietsPhone.ID).IsBound)
 		})
@@ -96,9 +117,10 @@ func TestNotOverlooked(t *testing.T) {
 }
 
 // Each node is behind while its clients come back after a restart. Their
-// sessions stay out of the log if they have neither push nor an alert.
+// sessions stay out of the log if they have neither push nor a new alert.
 func TestQuietSessionStaysLocalWhileBehind(t *testing.T) {
 	presence := []push.Stanza{{ID: "p1", Kind: push.KindPresence}}
+	old := []push.Stanza{fromRomeo("m1").Stanza}
 	for how, login := range beginnings {
 		l := NewLocal()
 		for _, ev := range []push.Event{
@@ -107,7 +129,9 @@ func TestQuietSessionStaysLocalWhileBehind(t *testing.T) {
 			push.AckDelayed{Session: nextLogin, Stanzas: presence},
 			push.HibernationStart{Session: nextLogin, Stanzas: presence},
 			push.StanzaQueued{Session: nextLogin, Stanza: presence[0]},
+			push.StanzaQueued{Session: nextLogin, Stanza: old[0], Restored: true},
 			push.HibernationEnd{Session: nextLogin},
+			push.HibernationStart{Session: nextLogin, Stanzas: old, Restored: true},
 		} {
 			assert.Empty(t, l.Events(ev, true), "%s, %s", how, ev.Name())
 		}

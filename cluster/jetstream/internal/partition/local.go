@@ -27,6 +27,9 @@ type Local struct {
 	// Hash.
 	filtering map[uint64]bool
 	sessions  map[string][]*localSession // by account
+	// beganBehind contains the sessions that have begun since this node fell
+	// behind; see behind.go.
+	beganBehind map[push.SessionID]bool
 }
 
 // localSession describes a session of a client that is connected to this node.
@@ -46,9 +49,6 @@ type localSession struct {
 	inRoom     push.Fact  // HibernationStart.InRoom
 	presence   push.Event // the latest SessionPresence, or nil
 	announced  bool       // the log knows the session
-	// beganBehind is set if the session began on this node while the node was
-	// behind. It can then be newer than a registration that the node has missed.
-	beganBehind bool
 }
 
 // NewLocal returns an empty Local.
@@ -59,6 +59,8 @@ func NewLocal() *Local {
 		wantsXML:   make(map[uint64]bool),
 		filtering:  make(map[uint64]bool),
 		sessions:   make(map[string][]*localSession),
+
+		beganBehind: make(map[push.SessionID]bool),
 	}
 }
 
@@ -191,6 +193,7 @@ func (l *Local) add(account string, n *localSession) {
 }
 
 func (l *Local) remove(id push.SessionID) {
+	delete(l.beganBehind, id)
 	list := slices.DeleteFunc(l.sessions[id.Account], func(s *localSession) bool {
 		return s.id == id.ID
 	})
@@ -206,15 +209,14 @@ func (l *Local) remove(id push.SessionID) {
 // session of ev yet, the first event announces the session.
 //
 // If behind is set, this node may have missed changes of registrations. Events
-// then assumes that the account has registrations. But a session that begins
-// meanwhile is announced only when it has an alert, or by Overlooked. Each node
-// is behind when it starts, and the log would otherwise have to follow all the
-// sessions of that time until they end.
+// then assumes that the account has registrations, except for the events of a
+// session; see behind.go.
 func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 	id := ev.Subject()
 	s := l.session(id)
 	switch ev := ev.(type) {
 	case push.PushEnable:
+		l.noteEnable(id.Account)
 		if s != nil {
 			list = s.announce(id.Account, false)
 			s.bound = new(ev.Key)
@@ -228,48 +230,14 @@ func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 		case s == nil:
 		case l.Registered(id.Account):
 			list = s.announce(id.Account, true)
-		case behind && s.beganBehind && hasAlert(ev):
-			list = s.announce(id.Account, false)
+		case l.beganBehind[id] && hasNewAlert(ev):
+			list = s.announceOverlooked(id.Account)
 		}
 	}
 	if !l.apply(ev, behind) {
 		return nil
 	}
 	return append(list, ev)
-}
-
-// hasAlert reports whether an event of a session has a stanza that can alert
-// the user.
-func hasAlert(ev push.Event) bool {
-	isAlert := func(st push.Stanza) bool { return st.Class > push.ClassPlain }
-	switch ev := ev.(type) {
-	case push.StanzaQueued:
-		return isAlert(ev.Stanza)
-	case push.AckDelayed:
-		return slices.ContainsFunc(ev.Stanzas, isAlert)
-	case push.HibernationStart:
-		return slices.ContainsFunc(ev.Stanzas, isAlert)
-	default:
-		return false
-	}
-}
-
-// Overlooked announces the sessions that the log lacks because this node has
-// missed the registrations of their account. It must be called after Register.
-// If behind is not set, the node has missed nothing. The sessions are then older
-// than the registrations, and are announced with their next event.
-func (l *Local) Overlooked(account string, behind bool) (list []push.Event) {
-	if !l.Registered(account) {
-		return nil
-	}
-	for _, s := range l.sessions[account] {
-		if behind && s.beganBehind && !s.announced {
-			list = append(list, s.announce(account, false)...)
-			list = s.appendUnadvised(list, account)
-		}
-		s.beganBehind = false
-	}
-	return list
 }
 
 // announceDevice announces the connected sessions of a device, so that a
@@ -326,18 +294,19 @@ func (l *Local) apply(ev push.Event, behind bool) (needed bool) {
 	case push.SessionOpen:
 		l.remove(id) // the host may have reused the ID
 		s = &localSession{id: id.ID, jid: ev.JID, client: ev.Client, announced: registered}
-		s.beganBehind = behind
 		l.add(id.Account, s)
+		l.noteBegin(id, behind)
 	case push.SessionRestored:
 		// Package pushhost restores a session after an event of it has failed.
 		known := s
 		s = newRestored(ev)
-		s.beganBehind = behind
-		if known != nil {
-			s.unadvised = known.unadvised
-			s.beganBehind = known.beganBehind
-		}
 		s.announced = registered || ev.IsBound
+		if known == nil {
+			l.noteBegin(id, behind)
+		} else {
+			s.unadvised = known.unadvised
+			s.announced = s.announced || known.announced
+		}
 		l.add(id.Account, s)
 	case push.SessionClose:
 		l.remove(id)

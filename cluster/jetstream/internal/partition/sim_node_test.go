@@ -71,6 +71,9 @@ func (n *simNode) catchUp() {
 			if !n.members.MayReadOldData(n.clock()) {
 				n.caught = began
 			}
+			if !n.behind() {
+				n.local.CaughtUp()
+			}
 		})
 	}
 	n.in(simLease/4, n.catchUp)
@@ -79,7 +82,7 @@ func (n *simNode) catchUp() {
 // register is like logQueue.updateRegistrations in package jetstream.
 func (n *simNode) register(account string, has bool, rev uint64) {
 	n.local.Register(account, has, rev)
-	for _, ev := range n.local.Overlooked(account, n.behind()) {
+	for _, ev := range n.local.Overlooked(account) {
 		n.enqueue(ev, nil)
 	}
 }
