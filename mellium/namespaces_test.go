@@ -125,6 +125,7 @@ func FuzzGrowth(f *testing.F) {
 }
 
 func TestLargeStanzasKeepTheirMeaning(t *testing.T) {
+	testenv.Slow(t)
 	const n = 2000
 	for name, in := range map[string]string{
 		"roster": repeated("xmlns", "jabber:iq:roster",

@@ -30,6 +30,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -510,6 +511,7 @@ func large(size int) pushhost.Tokens {
 
 // The allocated memory stands for the time, which BenchmarkSender measures.
 func TestSenderCostsGrowLinearly(t *testing.T) {
+	testenv.Slow(t)
 	cost := func(size int) uint64 {
 		var before, after runtime.MemStats
 		synctest.Test(t, func(t *testing.T) {

@@ -29,6 +29,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushtest"
@@ -538,6 +539,7 @@ func (b build) run(t *testing.T) *failures {
 
 // Hints come from a check, from the Engine, and from package pushhost.
 func TestIntegrationFailsOnHints(t *testing.T) {
+	testenv.Slow(t)
 	for b, hint := range map[build]string{
 		{mistake: "no Client.ID"}:                           "rings while it is open",
 		{mistake: "a carbon with another ID", byHand: true}: "uses the Engine wrongly",

@@ -9,6 +9,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -41,6 +42,7 @@ func (w *world) wantCheap(size int, warning string, f func()) {
 }
 
 func TestLargeEnableIsRefused(t *testing.T) {
+	testenv.Slow(t)
 	huge := strings.Repeat("x", 2*push.MaxStanzaBytes)
 	deep := strings.Repeat("<a>", 100) + strings.Repeat("</a>", 100)
 	for _, payload := range []string{

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -210,6 +211,7 @@ func TestOwnPayloadIsSentAgain(t *testing.T) {
 }
 
 func TestRecentMessagesAreLimited(t *testing.T) {
+	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := hostOf(t, func(context.Context, push.Event) error { return nil })
 		for i := range 40_000 {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -446,6 +447,7 @@ func liveBytes() int {
 // The Host keeps nothing of a message that has arrived. The Engine keeps only
 // its hashes, because it does not learn of the arrival.
 func TestOldMessagesCostLittleMemory(t *testing.T) {
+	testenv.Slow(t)
 	const accounts = 200
 	for _, sm := range []bool{true, false} {
 		withoutStrict(t, func(w *world) {

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // pageCosts returns the bytes that a user's page and the overview allocate,
@@ -43,6 +44,7 @@ func pageCosts(t *testing.T, devices int) (account, overview uint64) {
 // TestPagesInOutage checks that a user's page does not depend on the number of
 // waiting devices, and that the overview copies the state of each only once.
 func TestPagesInOutage(t *testing.T) {
+	testenv.Slow(t)
 	const few, many = 200, 3000
 	smallAccount, smallOverview := pageCosts(t, few)
 	largeAccount, largeOverview := pageCosts(t, many)

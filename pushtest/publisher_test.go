@@ -17,6 +17,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file checks that Publisher and Push2Publisher find the mistakes of a
@@ -135,6 +136,7 @@ func (p *publisher) Publish(ctx context.Context, n *push.Notification) error {
 // TestPublisherFindsMistakes tests a publisher for each mistake, and one
 // without.
 func TestPublisherFindsMistakes(t *testing.T) {
+	testenv.Slow(t)
 	for mistake, want := range map[string]string{
 		"":                                 "",
 		"the ID of a reply is ignored":     "another ID",

@@ -8,6 +8,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // wakeAndFetch lets a message notify the sleeping phone with the session s. The
@@ -27,6 +28,7 @@ func wakeAndFetch(a inside.Account, s SessionID, st Stanza, f Facts) {
 // An account holds little more than the records of three days, even between two
 // calls of Prune. A message that has notified takes 80 bytes and an index.
 func TestMemoryOfThreeDays(t *testing.T) {
+	testenv.Slow(t)
 	const perDay = 96
 	a, s := phoneAccount(newYear)
 	f := Facts{Now: newYear}

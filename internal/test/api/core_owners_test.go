@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests that each part of an account's state is changed in one place.
@@ -24,6 +26,7 @@ var ownedField = regexp.MustCompile(
 // codec change the owned fields, and that the shell changes no field of an
 // account. It does not see changes through calls such as clear and copy.
 func TestStateHasOneOwner(t *testing.T) {
+	testenv.Slow(t)
 	// Each exception excuses a single assignment, for which a method would only
 	// be a setter.
 	exceptions := []string{
@@ -48,6 +51,7 @@ func TestStateHasOneOwner(t *testing.T) {
 // TestMethodsStayWithTheirType checks that a type and its methods are in files
 // with one first word.
 func TestMethodsStayWithTheirType(t *testing.T) {
+	testenv.Slow(t)
 	firstWord := regexp.MustCompile(`^[a-z0-9]+`).FindString
 	root := checkRoot(t)
 	for name, f := range root.functions() {

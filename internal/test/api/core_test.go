@@ -18,6 +18,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests the border between the core and the shell of package push.
@@ -36,6 +38,7 @@ var impureName = regexp.MustCompile(
 // use random numbers, for hashes and for encryption. The core includes each
 // package of this module that it imports, directly or not.
 func TestCoreIsPure(t *testing.T) {
+	testenv.Slow(t)
 	// Each exception excuses a single use.
 	exceptions := []string{
 		// A token of Push 2.0 expires some time after a Publisher has written

@@ -14,6 +14,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -105,6 +106,7 @@ func TestHangIsLogged(t *testing.T) {
 }
 
 func TestHangsDoNotFloodTheLog(t *testing.T) {
+	testenv.Slow(t)
 	for name := range hostMethods {
 		warnings := warningsWith(t, name, 50, taking(2*time.Hour))
 		assert.LessOrEqual(t, strings.Count(warnings, "WARN"), 10, warnings)

@@ -16,6 +16,7 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // The scenarios carry-*.txt show what Policy.CarryStanzas lists.
@@ -126,6 +127,7 @@ func randomChats(r *rand.Rand) (chats, callers []string) {
 // TestEachChatKeepsItsLastText plays random bursts of texts, calls and private
 // messages, in as many chats as the eight places allow.
 func TestEachChatKeepsItsLastText(t *testing.T) {
+	testenv.Slow(t)
 	tigase := registered("n1")
 	tigase[0].Wishes = sealing().Wishes
 	devices := [][]Registration{registered("n1"), wantingContent(t), tigase}

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file contains all excuses of the oracle: the cases in which it accepts
@@ -36,6 +37,7 @@ import (
 
 // TestExcuses plays the seeds that this file names.
 func TestExcuses(t *testing.T) {
+	testenv.Slow(t)
 	source, err := os.ReadFile("excuses_test.go")
 	require.NoError(t, err)
 	lines := regexp.MustCompile(`(?m)^// Seed: (\d+)`).FindAllSubmatch(source, -1)
