@@ -243,18 +243,21 @@ func TestSessionsOfMissedRegistration(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	conn, svc := newNATS(t), new(double.Publisher)
-	owner := join(t, conn, "a", svc)
+	names := []string{"a", "b"}
+	if partition.Chosen(names, 0) != names[0] { // the first must keep the partition
+		slices.Reverse(names)
+	}
+	onePartition := func(c *Config) { c.Partitions = 1 }
+	owner := join(t, conn, names[0], svc, onePartition)
 	for _, account := range []string{juliet, nurse} {
 		id := push.SessionID{Account: account, ID: "s1"}
 		handle(t, owner, push.SessionOpen{Session: id, JID: account + "/phone"})
 		handle(t, owner, push.PushEnable{Session: id, Key: phone})
 		handle(t, owner, push.SessionClose{Session: id})
 	}
-	// With this lease, the node stays behind, and takes no partition.
-	n := join(t, conn, "b", svc, func(c *Config) { c.Lease = time.Hour })
-	for _, l := range n.partitions {
-		l.queue.forgetRegistrations()
-	}
+	// With this lease, the node stays behind, and does not read the bucket again.
+	n := join(t, conn, names[1], svc, onePartition, func(c *Config) { c.Lease = time.Hour })
+	n.queueOf(juliet).forgetRegistrations()
 
 	handle(t, n, push.SessionOpen{Session: session("s2"), JID: juliet + "/phone"})
 	handle(t, n, push.HibernationStart{Session: session("s2")})
