@@ -16,7 +16,9 @@ import (
 //
 // Limit: The log takes that session for its device's newest one. If the device
 // has just logged in on another node too, or has moved the session there, its
-// queue on that node can notify nobody until the next login.
+// queue on that node can notify nobody until the next login. And if a session
+// without push moves away without a SessionClose, the log keeps it until this
+// node stops.
 //
 // Limit: Until the node knows a registration, the session's plain stanzas wake
 // nobody. The log also lacks what only the registration asks for: the XML of
@@ -70,8 +72,8 @@ func (s *localSession) announceOverlooked(account string) []push.Event {
 }
 
 // hasNewAlert reports whether an event of a session has a stanza that can alert
-// the user. A restored stanza does not count, because it is older than this
-// node's first read of all registrations.
+// the user. A restored stanza does not count, because a restart restores the
+// queues of the sessions without push too.
 func hasNewAlert(ev push.Event) bool {
 	isAlert := func(st push.Stanza) bool { return st.Class > push.ClassPlain }
 	switch ev := ev.(type) {

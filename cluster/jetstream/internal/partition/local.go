@@ -210,7 +210,7 @@ func (l *Local) remove(id push.SessionID) {
 //
 // If behind is set, this node may have missed changes of registrations. Events
 // then assumes that the account has registrations, except for the events of a
-// session; see behind.go.
+// session that it has not announced; see behind.go.
 func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 	id := ev.Subject()
 	s := l.session(id)
