@@ -13,7 +13,6 @@ import (
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/double"
-	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // This file tests how Engine.Close tells a slow Store from one that hangs.
@@ -227,7 +226,6 @@ func TestCloseCancelsNoSlowWrite(t *testing.T) {
 // Close has eight seconds for a database that makes 40 writes a second. The
 // writes with the numbers from first to last have a fault.
 func TestCloseTellsSlowFromFailingKeeper(t *testing.T) {
-	testenv.Slow(t)
 	const slow, failed = "there was no time to store", "the Keeper has failed"
 	fails := double.Failing(on())
 	hangs := double.Hanging(nil)
