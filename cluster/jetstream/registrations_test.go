@@ -67,6 +67,24 @@ func TestAnnounceRegistrationsTogether(t *testing.T) {
 	assert.Less(t, told.Load(), int64(50))
 }
 
+// A node that has just joined knows the registration of its own client at once,
+// even if the owner has not read its first heartbeat yet.
+func TestAnnounceToNewcomer(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	conn := newNATS(t)
+	owner := join(t, conn, "a", acceptAll)
+	for _, sub := range owner.subs {
+		if sub.Subject == owner.names.heartbeats() {
+			require.NoError(t, sub.Unsubscribe())
+		}
+	}
+	// With this lease, the node does not read the bucket again.
+	n := join(t, conn, "b", acceptAll, func(c *Config) { c.Lease = time.Hour })
+	handle(t, n, enable(juliet))
+	assert.True(t, n.registered(juliet))
+}
+
 // TestTakeoverAnnouncesChanges lets an owner lose its partition before it has
 // announced the second device of an account. The next owner confirms that
 // device to its client, so it must also write it to the bucket.

@@ -429,11 +429,6 @@ func (w *world) logIn() {
 	w.Helper()
 	w.raise(push.SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
 		push.PushEnable{Session: phoneSession, Key: phone})
-	if p, ok := w.subject.(pair); ok {
-		// A new node can learn of it a second late. The log would then get the
-		// phone's next sessions, but would not count them as logins.
-		w.until("the node knows the registration", func() bool { return p.Status().Accounts > 0 })
-	}
 }
 
 func chat(from, to, payload string) pushhost.XML {

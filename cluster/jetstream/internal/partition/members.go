@@ -431,6 +431,15 @@ func (m *Members) isUp(now time.Time, o Origin) bool {
 	return o.Incarnation >= p.incarnation && !m.dead(now, p) && !p.gone
 }
 
+// Knows reports whether this node has heard of an incarnation, or of a later one
+// of its node.
+func (m *Members) Knows(o Origin) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := m.peers[o.Node]
+	return o.Node == m.me.Node || p != nil && p.incarnation >= o.Incarnation
+}
+
 // Runs reports whether the process of an incarnation is still running, perhaps
 // in a later incarnation. If so, the node will release the partitions that it
 // owns.
