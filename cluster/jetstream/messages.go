@@ -23,6 +23,8 @@ type ruling struct {
 	Batch     uint64
 	Index     int
 	Decision  push.Decision
+
+	replayed bool // the event is from before this owner's takeover; not sent
 }
 
 func (n *Node) receiveRuling(m *nats.Msg) {

@@ -74,6 +74,7 @@ func TestAnnounceToNewcomer(t *testing.T) {
 	t.Parallel()
 	conn := newNATS(t)
 	owner := join(t, conn, "a", acceptAll)
+	handle(t, owner, disable(juliet)) // waits for the takeover
 	for _, sub := range owner.subs {
 		if sub.Subject == owner.names.heartbeats() {
 			require.NoError(t, sub.Unsubscribe())
@@ -83,6 +84,31 @@ func TestAnnounceToNewcomer(t *testing.T) {
 	n := join(t, conn, "b", acceptAll, func(c *Config) { c.Lease = time.Hour })
 	handle(t, n, enable(juliet))
 	assert.True(t, n.registered(juliet))
+}
+
+// An owner replays the enable of a node that it has never heard of. That node
+// may hang, so the owner must not wait for it.
+func TestNoAnnouncementToFormerNode(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	conn := newNATS(t)
+	// With this lease, the node takes no partition, and sends no second heartbeat.
+	former := join(t, conn, "b", acceptAll, func(c *Config) { c.Lease = time.Hour })
+	asked, err := conn.SubscribeSync(former.names.node("b", "register"))
+	require.NoError(t, err)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	wg.Go(func() { _, _ = former.Handle(ctx, enable(juliet)) })
+	inLog := func() bool { return former.Status().Accepted > 0 }
+	require.Eventually(t, inLog, time.Minute, time.Millisecond)
+
+	owner := join(t, conn, "a", acceptAll)
+	require.Len(t, handle(t, owner, disable(juliet)).Changes, 1)
+	pending, _, err := asked.Pending()
+	require.NoError(t, err)
+	assert.Zero(t, pending)
 }
 
 // TestTakeoverAnnouncesChanges lets an owner lose its partition before it has
