@@ -120,9 +120,16 @@ func (n *Node) receiveAnnouncement(m *nats.Msg) {
 		return
 	}
 	for _, r := range news.List {
-		n.updateLocal(r)
+		n.applyAnnounced(r)
 	}
 	_ = m.Respond(nil)
+}
+
+// applyAnnounced is like updateLocal for an entry that its owner is announcing.
+// The client that has caused the change still waits for its answer.
+func (n *Node) applyAnnounced(r bucketEntry) {
+	n.queueOf(r.Account).noteEnable(r.Account)
+	n.updateLocal(r)
 }
 
 // registered reports whether an account may have registrations.

@@ -281,26 +281,58 @@ func TestBehindAfterDisconnect(t *testing.T) {
 	assert.True(t, n.isBehind() || time.Since(reconnected) >= timing.StaleLeader)
 }
 
-// TestSessionsOfMissedRegistration opens sessions on a node that has missed
-// their accounts' registrations, as can happen just after it has joined.
-func TestSessionsOfMissedRegistration(t *testing.T) {
-	testenv.Long(t)
-	t.Parallel()
-	conn, svc := newNATS(t), new(double.Publisher)
+// ownerAndBehind starts the owner of a cluster's only partition. joinBehind
+// starts a second node, which stays behind and reads the bucket only once.
+func ownerAndBehind(t *testing.T, svc push.Publisher) (owner *Node, joinBehind func() *Node) {
+	conn := newNATS(t)
 	names := []string{"a", "b"}
 	if partition.Chosen(names, 0) != names[0] { // the first must keep the partition
 		slices.Reverse(names)
 	}
 	onePartition := func(c *Config) { c.Partitions = 1 }
-	owner := join(t, conn, names[0], svc, onePartition)
+	owner = join(t, conn, names[0], svc, onePartition)
+	require.Eventually(t, func() bool { return owned(owner) == 1 }, time.Minute, time.Millisecond)
+	return owner, func() *Node {
+		return join(t, conn, names[1], svc, onePartition, func(c *Config) { c.Lease = time.Hour })
+	}
+}
+
+// A node that is behind has an old session of a phone, which then enables push
+// on another node. The announcement arrives, so the new session stays bound.
+func TestAnnouncedRegistrationStaysWithItsSession(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	owner, joinBehind := ownerAndBehind(t, acceptAll)
+	// The enable comes first, because the second node's lease would delay it.
+	logIn(t, owner)
+	n := joinBehind()
+	n.queueOf(juliet).forgetRegistrations()
+	handle(t, n, push.SessionOpen{Session: session("old"), JID: juliet + "/phone"})
+	entry := bucketEntry{Account: juliet, Registrations: []push.Registration{{Key: phone}}}
+	n.receiveAnnouncement(&nats.Msg{Data: n.format.encode(announcement{[]bucketEntry{entry}})})
+	require.True(t, n.registered(juliet))
+	handle(t, n, disable(nurse)) // is decided after the node's other events
+
+	st, err := owner.Inspect(t.Context(), juliet)
+	require.NoError(t, err)
+	isBound := func(s push.SessionStatus) bool { return s.ID == "s1" && s.IsBound }
+	assert.True(t, slices.ContainsFunc(st.Sessions, isBound), "%+v", st.Sessions)
+}
+
+// TestSessionsOfMissedRegistration opens sessions on a node that has missed
+// their accounts' registrations, as can happen just after it has joined.
+func TestSessionsOfMissedRegistration(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	svc := new(double.Publisher)
+	owner, joinBehind := ownerAndBehind(t, svc)
 	for _, account := range []string{juliet, nurse} {
 		id := push.SessionID{Account: account, ID: "s1"}
 		handle(t, owner, push.SessionOpen{Session: id, JID: account + "/phone"})
 		handle(t, owner, push.PushEnable{Session: id, Key: phone})
 		handle(t, owner, push.SessionClose{Session: id})
 	}
-	// With this lease, the node stays behind, and does not read the bucket again.
-	n := join(t, conn, names[1], svc, onePartition, func(c *Config) { c.Lease = time.Hour })
+	n := joinBehind()
 	n.queueOf(juliet).forgetRegistrations()
 
 	handle(t, n, push.SessionOpen{Session: session("s2"), JID: juliet + "/phone"})

@@ -14,11 +14,13 @@ import (
 // end. So the node announces such a session only if it gets an alert, or if the
 // registration arrives, before the node has caught up.
 //
-// Limit: The log takes that session for its device's newest one. If the device
-// has just logged in on another node too, or has moved the session there, its
-// queue on that node can notify nobody until the next login. And if a session
-// without push moves away without a SessionClose, the log keeps it until this
-// node stops.
+// Limit: If the node has missed the registration, the log takes that session for
+// its device's newest one. The device may have a newer session on another node,
+// or may have moved this one there. Its queue on that node can then notify
+// nobody until the next login.
+//
+// Limit: If an announced session without push moves away, and the host raises no
+// SessionClose, the log keeps the session until this node stops.
 //
 // Limit: Until the node knows a registration, the session's plain stanzas wake
 // nobody. The log also lacks what only the registration asks for: the XML of
@@ -31,9 +33,10 @@ func (l *Local) noteBegin(id push.SessionID, behind bool) {
 	}
 }
 
-// noteEnable is called when a client of this node enables push. The account's
-// sessions are older than that, and must not take the registration.
-func (l *Local) noteEnable(account string) {
+// NoteEnable is called when this node learns of an enable before its client has
+// the answer. The account's sessions are older than that, and must not take the
+// registration.
+func (l *Local) NoteEnable(account string) {
 	for _, s := range l.sessions[account] {
 		delete(l.beganBehind, push.SessionID{Account: account, ID: s.id})
 	}

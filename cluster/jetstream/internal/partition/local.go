@@ -216,7 +216,7 @@ func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 	s := l.session(id)
 	switch ev := ev.(type) {
 	case push.PushEnable:
-		l.noteEnable(id.Account)
+		l.NoteEnable(id.Account)
 		if s != nil {
 			list = s.announce(id.Account, false)
 			s.bound = new(ev.Key)

@@ -128,6 +128,7 @@ func (w *simWorld) tell(o *simNode, account string, has bool, rev uint64, until 
 	}
 	if !w.n.cut && !o.cut && !s.apart(w.n, o) && !(s.cfg.faults && s.busy && s.r.IntN(20) == 0) {
 		o.in(s.delay(), func() {
+			o.local.NoteEnable(account)
 			o.register(account, has, rev)
 			w.n.in(s.delay(), heard)
 			heard = func() {}
