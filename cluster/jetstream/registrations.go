@@ -120,16 +120,9 @@ func (n *Node) receiveAnnouncement(m *nats.Msg) {
 		return
 	}
 	for _, r := range news.List {
-		n.applyAnnounced(r)
+		n.updateLocal(r)
 	}
 	_ = m.Respond(nil)
-}
-
-// applyAnnounced is like updateLocal for an entry that its owner is announcing.
-// The client that has caused the change still waits for its answer.
-func (n *Node) applyAnnounced(r bucketEntry) {
-	n.queueOf(r.Account).noteEnable(r.Account)
-	n.updateLocal(r)
 }
 
 // registered reports whether an account may have registrations.
@@ -225,9 +218,6 @@ func (r *bucketReader) catchUp(ctx context.Context) error {
 	// readAt, so that this node still counts as behind.
 	if !n.members.MayReadOldData(time.Now()) {
 		r.readAt.Store(int64(began.Sub(n.started)))
-	}
-	for _, l := range n.partitions {
-		l.queue.registrationsRead()
 	}
 	return nil
 }

@@ -27,9 +27,6 @@ type Local struct {
 	// Hash.
 	filtering map[uint64]bool
 	sessions  map[string][]*localSession // by account
-	// beganBehind contains the sessions that have begun since this node fell
-	// behind; see behind.go.
-	beganBehind map[push.SessionID]bool
 }
 
 // localSession describes a session of a client that is connected to this node.
@@ -59,8 +56,6 @@ func NewLocal() *Local {
 		wantsXML:   make(map[uint64]bool),
 		filtering:  make(map[uint64]bool),
 		sessions:   make(map[string][]*localSession),
-
-		beganBehind: make(map[push.SessionID]bool),
 	}
 }
 
@@ -193,7 +188,6 @@ func (l *Local) add(account string, n *localSession) {
 }
 
 func (l *Local) remove(id push.SessionID) {
-	delete(l.beganBehind, id)
 	list := slices.DeleteFunc(l.sessions[id.Account], func(s *localSession) bool {
 		return s.id == id.ID
 	})
@@ -209,14 +203,19 @@ func (l *Local) remove(id push.SessionID) {
 // session of ev yet, the first event announces the session.
 //
 // If behind is set, this node may have missed changes of registrations. Events
-// then assumes that the account has registrations, except for the events of a
-// session that it has not announced; see behind.go.
+// then assumes that the account has registrations, except for the sessions of
+// this node. The log would have to follow those until they end.
+//
+// Limit: A node that is cut off can miss an account's first registration. A
+// session that begins on it meanwhile stays unbound, unless its client enables
+// push again. A stanza that is only in its queue then notifies nobody. The node
+// cannot tell such a session from an older one, which must not take the
+// registration.
 func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 	id := ev.Subject()
 	s := l.session(id)
 	switch ev := ev.(type) {
 	case push.PushEnable:
-		l.NoteEnable(id.Account)
 		if s != nil {
 			list = s.announce(id.Account, false)
 			s.bound = new(ev.Key)
@@ -226,12 +225,8 @@ func (l *Local) Events(ev push.Event, behind bool) (list []push.Event) {
 		return append(list, ev)
 	case push.SessionOpen, push.SessionRestored, push.SessionClose:
 	default:
-		switch {
-		case s == nil:
-		case l.Registered(id.Account):
+		if s != nil && l.Registered(id.Account) {
 			list = s.announce(id.Account, true)
-		case l.beganBehind[id] && hasNewAlert(ev):
-			list = s.announceOverlooked(id.Account)
 		}
 	}
 	if !l.apply(ev, behind) {
@@ -295,18 +290,12 @@ func (l *Local) apply(ev push.Event, behind bool) (needed bool) {
 		l.remove(id) // the host may have reused the ID
 		s = &localSession{id: id.ID, jid: ev.JID, client: ev.Client, announced: registered}
 		l.add(id.Account, s)
-		l.noteBegin(id, behind)
 	case push.SessionRestored:
 		// Package pushhost restores a session after an event of it has failed.
-		known := s
+		unadvised := s != nil && s.unadvised
 		s = newRestored(ev)
+		s.unadvised = unadvised
 		s.announced = registered || ev.IsBound
-		if known == nil {
-			l.noteBegin(id, behind)
-		} else {
-			s.unadvised = known.unadvised
-			s.announced = s.announced || known.announced
-		}
 		l.add(id.Account, s)
 	case push.SessionClose:
 		l.remove(id)
@@ -478,16 +467,11 @@ func (l *Local) RestoredPresences() (list []push.Event) {
 func (l *Local) Unadvised() (list []push.Event) {
 	for account, sessions := range l.sessions {
 		for _, s := range sessions {
-			list = s.appendUnadvised(list, account)
+			if s.announced && s.hibernated && s.unadvised && s.until.IsZero() {
+				id := push.SessionID{Account: account, ID: s.id}
+				list = append(list, push.HibernationStart{Session: id})
+			}
 		}
 	}
 	return list
-}
-
-// appendUnadvised appends the session's event for Unadvised, if it needs one.
-func (s *localSession) appendUnadvised(list []push.Event, account string) []push.Event {
-	if !s.announced || !s.hibernated || !s.unadvised || !s.until.IsZero() {
-		return list
-	}
-	return append(list, push.HibernationStart{Session: push.SessionID{Account: account, ID: s.id}})
 }

@@ -1,7 +1,6 @@
 package partition
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -64,27 +63,16 @@ func (n *simNode) catchUp() {
 		began := n.clock()
 		n.in(s.delay(), func() {
 			n.checkSettings(began)
-			for _, a := range slices.Sorted(maps.Keys(s.known)) {
-				n.register(a, s.known[a], s.knownRev[a])
+			for a, has := range s.known {
+				n.local.Register(a, has, s.knownRev[a])
 			}
 			n.members.LogReached(n.clock())
 			if !n.members.MayReadOldData(n.clock()) {
 				n.caught = began
 			}
-			if !n.behind() {
-				n.local.CaughtUp()
-			}
 		})
 	}
 	n.in(simLease/4, n.catchUp)
-}
-
-// register is like logQueue.updateRegistrations in package jetstream.
-func (n *simNode) register(account string, has bool, rev uint64) {
-	n.local.Register(account, has, rev)
-	for _, ev := range n.local.Overlooked(account) {
-		n.enqueue(ev, nil)
-	}
 }
 
 // checkSettings is like the function in package jetstream.
@@ -128,8 +116,7 @@ func (w *simWorld) tell(o *simNode, account string, has bool, rev uint64, until 
 	}
 	if !w.n.cut && !o.cut && !s.apart(w.n, o) && !(s.cfg.faults && s.busy && s.r.IntN(20) == 0) {
 		o.in(s.delay(), func() {
-			o.local.NoteEnable(account)
-			o.register(account, has, rev)
+			o.local.Register(account, has, rev)
 			w.n.in(s.delay(), heard)
 			heard = func() {}
 		})

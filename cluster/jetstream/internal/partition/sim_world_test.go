@@ -406,8 +406,7 @@ func (w *simWorld) Show(out *Out, replayed bool) {
 			len(w.o.state.Registrations(a)), s.rev)
 		has, rev := len(w.o.state.Registrations(a)) > 0, s.rev
 		s.known[a], s.knownBy[a], s.knownRev[a] = has, w.o.epoch, rev
-		w.n.local.NoteEnable(a)
-		w.n.register(a, has, rev)
+		w.n.local.Register(a, has, rev)
 		if !has {
 			s.sure[a] = false
 		}
