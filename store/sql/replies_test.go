@@ -56,6 +56,20 @@ func TestRepliesThatNobodyTakesExpire(t *testing.T) {
 	})
 }
 
+// A process has ended before it took a reply, and no later reply is posted.
+func TestTakeRepliesDeletesExpiredOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSQLite(t).fast().open(t, nil)
+		require.NoError(t, s.PostReplies(ctx, "ended", []byte("old")))
+		time.Sleep(20 * time.Second)
+		require.NoError(t, s.PostReplies(ctx, "slow", []byte("recent")))
+		time.Sleep(20 * time.Second)
+		assert.Empty(t, takeReplies(t, s, "other"))
+		assert.Empty(t, takeReplies(t, s, "ended"))
+		assert.Equal(t, []string{"recent"}, takeReplies(t, s, "slow"))
+	})
+}
+
 func TestCopyHasNoReplies(t *testing.T) {
 	s, copied := newSQLite(t).open(t, nil), newSQLite(t).open(t, nil)
 	require.NoError(t, s.PostReplies(ctx, "ab12", []byte("reply")))
