@@ -70,6 +70,33 @@ func BenchmarkAlertsToACrowd(b *testing.B) {
 	})
 }
 
+// BenchmarkChangeForManyEngines changes one account, and then reads the log as
+// often as 100 Engines on one Store do.
+func BenchmarkChangeForManyEngines(b *testing.B) {
+	for _, cached := range []int{200, 20_000} {
+		b.Run(fmt.Sprint("cached=", cached), func(b *testing.B) {
+			d := newSQLite(b).fast()
+			s := d.open(b, &sqlstore.Options{CacheFor: time.Hour})
+			mustEnable(b, s, registration(account(0), "phone", 0), 5)
+			_, cursor, err := s.Changes(ctx, "")
+			require.NoError(b, err)
+			for i := range cached {
+				mustList(b, s, account(i))
+			}
+			for b.Loop() {
+				r := registration(account(0), "phone", 0)
+				r.Client = cursor
+				mustEnable(b, s, r, 5)
+				previous := cursor
+				for range 100 {
+					_, cursor, err = s.Changes(ctx, previous)
+					require.NoError(b, err)
+				}
+			}
+		})
+	}
+}
+
 // BenchmarkLoginsWithNewSecrets is like BenchmarkLogins, but each login changes
 // the registration, and so runs a trigger. With SQLite, that takes 15 to 30% more
 // processor time than at d25e96ae. With PostgreSQL, the time is the same.
