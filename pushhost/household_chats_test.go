@@ -3,8 +3,11 @@ package pushhost_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -149,6 +152,32 @@ func TestBlockedDomainStaysSilent(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Juliet blocks a list of domains while her phone has a long queue. Each reading
+// of the queue allocates.
+func TestBlockingManyDomainsReadsTheQueueOnce(t *testing.T) {
+	inHousehold(t, push.Config{}, asPlainApp, func(h *household) {
+		h.phone.Disconnected()
+		for i := range 300 {
+			h.toPhone("romeo", fmt.Sprint(i), `<body>Hi</body>`)
+		}
+		h.after(time.Minute)
+		requests := 0
+		allocations := func(domains int) float64 {
+			var items strings.Builder
+			for i := range domains {
+				fmt.Fprintf(&items, `<item jid="spam%d.example"/>`, i)
+			}
+			return testing.AllocsPerRun(1, func() {
+				requests++
+				h.desk.FromClient(el(`<iq type="set" id="b%d"><block xmlns="urn:xmpp:blocking">`+
+					`%s</block></iq>`, requests, items.String()))
+				synctest.Wait()
+			})
+		}
+		assert.Less(h, allocations(64), 10*allocations(1))
+	})
 }
 
 // An open app alerts for a subscription request only if it does not acknowledge
