@@ -18,7 +18,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // TestStartRefuses checks that Start returns an error at once for a Config that
@@ -210,6 +212,32 @@ func TestClusterNeedsSecret(t *testing.T) {
 			}, time.Minute, 10*time.Millisecond, "the password %q", password)
 		}
 	}
+}
+
+// The log names a route with a wrong port, but not one whose server has stopped.
+func TestWrongRouteIsNamed(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	own := freeport.Addr().String()
+	stopped := freeport.Addr().String()
+	wrong := freeport.Addr().String()
+	other, err := Start(Config{Node: "b", Secret: "s", Cluster: stopped, Routes: []string{wrong}})
+	require.NoError(t, err)
+	defer other.Close()
+	var log double.Log
+	s, err := Start(Config{
+		Node: "a", Secret: "s", Cluster: own, Routes: []string{stopped, wrong},
+		Logger: slog.New(slog.NewTextHandler(&log, nil)),
+	})
+	require.NoError(t, err)
+	defer s.Close()
+	require.Eventually(t, func() bool { return s.s.NumRoutes() > 0 }, time.Minute, time.Millisecond)
+	other.Close()
+
+	// By the second record, the other route has failed ten times too.
+	isNamedTwice := func() bool { return strings.Count(log.String(), wrong) >= 2 }
+	require.Eventually(t, isNamedTwice, 2*time.Minute, 100*time.Millisecond)
+	assert.NotContains(t, log.String(), "dial tcp "+stopped)
 }
 
 // TestServerLogLimitsRepeats checks that repeated messages of a server do not
