@@ -148,7 +148,7 @@ func (s *server) route(t xml.TokenReader, start *xml.StartElement) error {
 // This is the code in the comment of Integration.
 func TestClientsOfAServerThatPings(t *testing.T) {
 	start := func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
-		router := &push.Router{Host: pushtest.Host}
+		router := new(push.Router)
 		router.Send = func(_ context.Context, _ string, iq []byte) error {
 			for _, reply := range service(iq) {
 				_, err := router.HandleReply(reply)

@@ -758,8 +758,9 @@ func TestPush2EndToEnd(t *testing.T) {
 		const account = "juliet@example.com"
 		k := newWebKeys(t)
 		published := make(chan push2Message, 100)
-		router := &Router{Host: "example.com"}
+		router := new(Router)
 		router.Send = func(_ context.Context, _ string, stanza []byte) error {
+			assert.Contains(t, string(stanza), `from="example.com"`)
 			if strings.Contains(string(stanza), "urn:xmpp:ping") {
 				return nil
 			}
