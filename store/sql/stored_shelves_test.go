@@ -2,6 +2,7 @@ package sqlstore_test
 
 import (
 	"context"
+	"encoding/json"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -11,20 +12,32 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/handover"
+	"github.com/xmpp-push/push/internal/relay"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
 // shelvedAccounts have an unsent alert each, on the shelves 0 and 1.
 var shelvedAccounts = []string{"juliet@example.com", "nurse@example.com"}
 
+// waitingReply waits in the Mailbox for the process waitingProcess.
+var waitingReply = relay.Reply{
+	From: "push.example.net", ID: "ab12cd34", MayBeIQ: true,
+	Error: &relay.Error{Type: "wait", Condition: "resource-constraint", Text: "<busy>"},
+}
+
+const waitingProcess = "ab12"
+
 // TestStoredShelves opens a database in which two overlapping processes of an
-// earlier commit were killed. The alerts of both must ring.
+// earlier commit were killed. The alerts of both must ring, and a reply that one
+// of them has posted must still be there for its process.
 func TestStoredShelves(t *testing.T) {
 	testenv.Samples(t, "shelves", writeStoredShelves, func(t *testing.T, dir string) {
 		backends(t, func(t *testing.T, d database) {
 			d.fill(t, dir)
 			rings := make(chan string, 100)
-			e := startPatientEngine(t, d.open(t, nil), func(n *push.Notification) error {
+			s := d.open(t, nil)
+			e := startPatientEngine(t, s, func(n *push.Notification) error {
 				rings <- n.Account
 				return nil
 			})
@@ -37,6 +50,16 @@ func TestStoredShelves(t *testing.T) {
 				rung = append(rung, account)
 			}
 			assert.ElementsMatch(t, shelvedAccounts, rung)
+
+			if filepath.Base(dir) == "shelves-d25e96ae" {
+				return // this commit did not store replies
+			}
+			batches, err := s.TakeReplies(ctx, waitingProcess)
+			require.NoError(t, err)
+			require.Len(t, batches, 1)
+			var reply relay.Reply
+			require.NoError(t, json.Unmarshal(batches[0], &reply))
+			assert.Equal(t, waitingReply, reply)
 		})
 	})
 }
@@ -81,6 +104,14 @@ func writeStoredShelves(t *testing.T, to string) {
 			var n int
 			err := db.QueryRow(query).Scan(&n)
 			return err == nil && n == len(shelvedAccounts)+1
+		}, time.Minute, 50*time.Millisecond)
+
+		handover.NewCourier(d.open(t, nil), relay.New()).Carry(waitingProcess, waitingReply)
+		require.Eventually(t, func() bool {
+			const query = "SELECT count(*) FROM push_kept WHERE owner LIKE '% " + waitingProcess + "'"
+			var n int
+			err := db.QueryRow(query).Scan(&n)
+			return err == nil && n == 1
 		}, time.Minute, 50*time.Millisecond)
 
 		if d.serverOrNil == nil {

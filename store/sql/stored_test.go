@@ -55,6 +55,7 @@ func TestStoredTables(t *testing.T) {
 					}
 				}
 			}
+			checkLogGoesOn(t, d, s)
 			if isVersion1 {
 				return // this version did not store pending notifications
 			}
@@ -68,6 +69,18 @@ func TestStoredTables(t *testing.T) {
 			}
 		})
 	})
+}
+
+// checkLogGoesOn checks that the Store reports a deletion by another program,
+// and none of the changes that a sample's log already has.
+func checkLogGoesOn(t *testing.T, d database, s *sqlstore.Store) {
+	t.Helper()
+	_, cursor, err := s.Changes(ctx, "")
+	require.NoError(t, err)
+	d.exec(t, "DELETE FROM "+d.table()+" WHERE account = 'juliet@example.com' AND node = 'gone'")
+	entries, _, err := s.Changes(ctx, cursor)
+	require.NoError(t, err)
+	require.Equal(t, []push.FeedEntry{{Tag: push.FeedTag("juliet@example.com")}}, entries)
 }
 
 // fill copies the stored data of a folder into an empty database.
