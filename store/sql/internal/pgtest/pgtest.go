@@ -81,6 +81,31 @@ func New(tb testing.TB, durable bool) *Server {
 	return s
 }
 
+// New18 is like New, but starts PostgreSQL 18. A link to its program postgres
+// must be in PATH as postgres-18. .ci/peers makes that link if the machine has
+// micromamba. On other machines, a missing link only skips the test.
+func New18(tb testing.TB) *Server {
+	tb.Helper()
+	needPrograms(tb)
+	link, err := exec.LookPath("postgres-18")
+	if _, noInstaller := exec.LookPath("micromamba"); err != nil && noInstaller != nil {
+		tb.Skip("needs postgres-18 in PATH, which .ci/peers installs only with micromamba")
+	}
+	skipIfMissing(tb, err)
+	program, err := filepath.EvalSymlinks(link)
+	require.NoError(tb, err)
+	s, err := prepare(filepath.Dir(program), false)
+	require.NoError(tb, err)
+	tb.Cleanup(s.remove)
+	require.NoError(tb, s.initialize())
+	require.NoError(tb, s.start())
+	return s
+}
+
+// Programs returns the directory of the programs that fit the server, such as
+// psql and pg_dump.
+func (s *Server) Programs() string { return s.bin }
+
 // needPrograms returns the directory of PostgreSQL's programs. It skips the
 // test with -short. If PostgreSQL is not installed, the test is skipped too, or
 // fails if PUSH_REQUIRE_PEERS is 1.
@@ -156,9 +181,7 @@ var template struct {
 func create(bin string, durable bool) (*Server, error) {
 	template.Do(func() {
 		if template.Server, template.err = prepare(bin, false); template.err == nil {
-			template.err = template.run(filepath.Join(bin, "initdb"), "-D", "data", "-U",
-				"postgres",
-				"-A", "trust", "-E", "UTF8", "--locale=C.UTF-8", "--no-sync")
+			template.err = template.initialize()
 		}
 	})
 	if template.err != nil {
@@ -176,6 +199,27 @@ func create(bin string, durable bool) (*Server, error) {
 		return nil, err
 	}
 	return s, nil
+}
+
+// initialize creates the files of an empty server.
+func (s *Server) initialize() error {
+	return s.run(filepath.Join(s.bin, "initdb"), "-D", "data", "-U", "postgres", "-A", "trust",
+		"-E", "UTF8", "--locale=C.UTF-8", "--no-sync")
+}
+
+// BackUp copies the files of the running server for Recover.
+func (s *Server) BackUp() error {
+	return s.run(filepath.Join(s.bin, "pg_basebackup"), "-D", "backup", "-d", s.URL,
+		"-c", "fast", "--no-sync", "--no-manifest")
+}
+
+// Recover restarts the server in the state that it had at the call of BackUp.
+func (s *Server) Recover() error {
+	s.Stop()
+	if err := s.run("sh", "-c", "rm -r data && mv backup data"); err != nil {
+		return err
+	}
+	return s.start()
 }
 
 // Standby starts a hot standby of the server. The standby is stopped at the end
