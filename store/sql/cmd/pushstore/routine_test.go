@@ -144,6 +144,9 @@ var postgresRoutines = []routine{
 	{name: "everything gets a new owner", steps: []string{
 		"sql 'REASSIGN OWNED BY xmpp TO heir'; grant; give romeo",
 	}},
+	{name: "only the view gets a new owner", breaksLog: true, steps: []string{
+		"alter visible_changes 'OWNER TO heir'",
+	}},
 	{name: "the log has another owner for a time", steps: []string{
 		"alter changes 'OWNER TO heir'; give romeo; alter changes 'OWNER TO xmpp'",
 	}},
@@ -198,6 +201,27 @@ var postgresRoutines = []routine{
 	{name: "rows are changed in the mode of a replica", steps: []string{
 		`sql "SET session_replication_role = replica; $(phone romeo)"`,
 	}},
+	{name: "the database subscribes to one that is then upgraded", steps: []string{`
+		origin() { psql -Xqtd origin -c "$1"; }
+		migrate_origin() { pushstore -database "$ORIGIN" migrate; }
+		createdb origin
+		origin 'CREATE SCHEMA push'
+		migrate_origin
+		origin "$(phone juliet); DROP TABLE push_changes CASCADE"
+		origin 'CREATE PUBLICATION everything FOR ALL TABLES'
+		origin "SELECT pg_create_logical_replication_slot('copy', 'pgoutput')"
+		sql "CREATE SUBSCRIPTION copy
+			CONNECTION 'host=$PGHOST port=$PGPORT user=postgres dbname=origin'
+			PUBLICATION everything WITH (create_slot = false, copy_data = false)"
+		migrate_origin
+		sql 'ALTER SUBSCRIPTION copy REFRESH PUBLICATION WITH (copy_data = false)'
+		origin "$(phone romeo)"
+		has_arrived() { sql 'SELECT account FROM push_registrations' | grep -q romeo; }
+		for _ in $(seq 600); do has_arrived && break || sleep 0.1; done
+		sql 'DROP SUBSCRIPTION copy'
+		dropdb origin
+		has_arrived`,
+	}},
 	{name: "a backup of the files is recovered", steps: []string{
 		backUpFiles, "give romeo", recoverFiles,
 	}},
@@ -217,6 +241,9 @@ func TestRoutine(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := start(t)
+			newPostgresDeployment(t, server).do(t, "sql 'ALTER SYSTEM SET wal_level = logical'")
+			server.Stop()
+			server.Start(t)
 			for _, r := range slices.Concat(postgresRoutines, commonRoutines) {
 				t.Run(r.name, func(t *testing.T) { newPostgresDeployment(t, server).play(t, r) })
 			}
@@ -263,7 +290,8 @@ func newPostgresDeployment(t *testing.T, server *pgtest.Server) *deployment {
 	m := newOperator(t, "postgresql")
 	m.env = append(m.env, "PATH="+m.dir+":"+server.Programs()+":/usr/bin:/bin",
 		"PGHOST="+address.Hostname(), "PGPORT="+address.Port(), "PGUSER=postgres", "PGDATABASE=chat",
-		"PUSH_DATABASE="+address.String(), "SHELL_OF_DATABASE=psql -Xqtc")
+		"PUSH_DATABASE="+address.String(), "SHELL_OF_DATABASE=psql -Xqtc",
+		"ORIGIN=postgres://postgres@"+address.Host+"/origin?sslmode=disable")
 	m.shell(`psql -Xq -d postgres -v ON_ERROR_STOP=1 <<-'END'
 		DROP DATABASE IF EXISTS chat WITH (FORCE);
 		DROP ROLE IF EXISTS xmpp, heir;
