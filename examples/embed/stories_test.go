@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,14 +14,16 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/embed/xmpp"
 	tree "github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/test/double"
 )
 
 // This file tests what pushtest.Integration leaves out.
 
-const juliet = "juliet@" + domain
+var juliet = "juliet@" + domain
 
 // A story has a server, and a push service that replies after a second.
 type story struct {
@@ -97,7 +101,9 @@ func (s *story) write(c *peer.Client, text string) {
 
 // set sends an IQ, and returns the type of its reply.
 func (s *story) set(c *peer.Client, to, payload string) string {
-	reply, err := c.Ask(s.Context(), `<iq type="set" id="1" to="`+to+`">`+payload+`</iq>`)
+	ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+	defer cancel()
+	reply, err := c.Ask(ctx, `<iq type="set" id="1" to="`+to+`">`+payload+`</iq>`)
 	require.NoError(s, err)
 	return reply.Get("type")
 }
@@ -109,19 +115,29 @@ func (s *story) romeoWrites(text string) {
 }
 
 func (s *story) receives(c *peer.Client, text string) bool {
+	return s.next(c, func(e *tree.Element) bool { return peer.BodyOf(e) == text }) != nil
+}
+
+// next returns the next stanza that matches, or nil if the client gets none.
+func (s *story) next(c *peer.Client, matches func(*tree.Element) bool) *tree.Element {
 	ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 	defer cancel()
-	_, err := c.Receive(ctx, func(e *tree.Element) bool { return peer.BodyOf(e) == text })
-	return err == nil
+	e, _ := c.Receive(ctx, matches)
+	return e
+}
+
+// has returns a function that matches the stanzas with such a descendant.
+func has(name string) func(*tree.Element) bool {
+	return func(e *tree.Element) bool { return e.Find(name) != nil }
 }
 
 func TestMute(t *testing.T) {
-	const bookmark = `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
+	bookmark := `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
 		`<publish node="urn:xmpp:bookmarks:1"><item id="Team@Rooms.` + domain + `">` +
 		`<conference xmlns="urn:xmpp:bookmarks:1"><extensions>` +
 		`<notify xmlns="urn:xmpp:notification-settings:1"><%s/></notify>` +
 		`</extensions></conference></item></publish></pubsub>`
-	const marker = `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
+	marker := `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
 		`<publish node="urn:xmpp:mds:displayed:0"><item id="` + room + `">` +
 		`<displayed xmlns="urn:xmpp:mds:displayed:0"/></item></publish></pubsub>`
 	play(t, func(t *testing.T, s *story) {
@@ -144,7 +160,7 @@ func TestMute(t *testing.T) {
 	})
 }
 
-const (
+var (
 	join  = `<presence to="` + room + `/anybody"/>`
 	leave = `<presence to="` + room + `/anybody" type="unavailable"/>`
 	line  = `<message type="groupchat" to="` + room + `"><body>Hi all</body></message>`
@@ -155,11 +171,7 @@ func TestRoom(t *testing.T) {
 	play(t, func(t *testing.T, s *story) {
 		phone, laptop, nurse := s.phone(), s.connect("juliet", "laptop"), s.connect("nurse", "laptop")
 		s.write(nurse, join+line)
-		hasSubject := func(e *tree.Element) bool { return e.Find("subject") != nil }
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		_, err := nurse.Receive(ctx, hasSubject)
-		assert.NoError(t, err, "clients wait for the subject (XEP-0045 §7.2.15)")
+		assert.NotNil(t, s.next(nurse, has("subject")), "clients wait for the subject (XEP-0045 §7.2.15)")
 		assert.Equal(t, "error", s.set(phone, room, query), "she is no member yet")
 		phone.Close()
 		s.write(laptop, join+line)
@@ -253,5 +265,140 @@ func TestSignOut(t *testing.T) {
 		assert.Error(t, err)
 		_, err = logIn(s.dial(), "juliet", "new", "laptop")
 		assert.NoError(t, err)
+	})
+}
+
+// A crash leaves the files as they were while the server ran.
+func TestCrashRestoresNoOldQueue(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		phone.Drop()
+		s.romeoWrites("one")
+		require.Equal(t, 1, s.rings())
+		s.restart()
+		phone, err := phone.Resume(s.dial())
+		require.NoError(t, err)
+		require.True(t, s.receives(phone, "one"))
+		phone.Close()
+		require.Zero(t, s.rings())
+
+		crashed := t.TempDir()
+		require.NoError(t, os.CopyFS(crashed, os.DirFS(s.dir)))
+		require.NoError(t, s.stop())
+		s.startIn(crashed)
+		assert.Zero(t, s.rings(), "she has read the message")
+		s.romeoWrites("two")
+		assert.Equal(t, 1, s.rings(), "her account and her device remain")
+	})
+}
+
+func TestSubscriptionRequest(t *testing.T) {
+	request := `<presence type="subscribe" to="` + juliet + `"/>`
+	isRequest := func(e *tree.Element) bool {
+		return e.Get("type") == "subscribe" && e.Get("from") == "romeo@"+domain
+	}
+	play(t, func(t *testing.T, s *story) {
+		s.phone().Close()
+		s.write(s.connect("romeo", "orchard"), request)
+		assert.Equal(t, 1, s.rings())
+		s.restart()
+		romeo := s.connect("romeo", "orchard")
+		s.write(romeo, request)
+		assert.Zero(t, s.rings(), "the request is pending")
+
+		phone := s.phone()
+		s.write(phone, `<presence/><presence><show>away</show></presence>`)
+		assert.NotNil(t, s.next(phone, isRequest))
+		assert.Nil(t, s.next(phone, isRequest), "only the first presence fetches it")
+		s.write(phone, `<presence type="unsubscribed" to="romeo@`+domain+`"/>`)
+		phone.Close()
+		s.write(romeo, request)
+		assert.Equal(t, 1, s.rings(), "a new request after her answer")
+
+		s.write(romeo, `<presence type="unsubscribe" to="`+juliet+`"/>`)
+		phone = s.phone()
+		s.write(phone, `<presence/>`)
+		assert.Nil(t, s.next(phone, isRequest), "he has withdrawn it")
+	})
+}
+
+const command = `<command xmlns="http://jabber.org/protocol/commands" node="register-push-fcm"/>`
+
+func TestUndeliverableStanzas(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		s.toRemote = s.playRemote
+		phone, romeo := s.phone(), s.connect("romeo", "orchard")
+		for _, to := range []string{
+			juliet, juliet + "/tablet", "nobody@" + domain + "/phone", xmpp.Domain(room),
+			"push.example.net",
+		} {
+			assert.Equal(t, "error", s.set(romeo, to, command), to)
+		}
+		s.write(romeo, `<iq type="result" id="2" to="`+juliet+`">`+command+`</iq>`)
+		assert.Nil(t, s.next(phone, has("command")), "her server answers for her bare JID")
+		s.write(romeo, `<iq type="set" id="3" to="`+phone.JID+`">`+command+`</iq>`)
+		assert.NotNil(t, s.next(phone, has("command")))
+
+		s.write(romeo, `<message type="chat" to="nurse@example.net"><body>Hi</body></message>`)
+		assert.NotNil(t, s.next(romeo, has("remote-server-not-found")))
+	})
+}
+
+func TestFeatures(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		for to, category := range map[string]string{
+			juliet: "account", domain: "server", room: "conference",
+		} {
+			info, err := phone.Request(t.Context(), "get", to, tree.New(xmpp.NSInfo, "query"))
+			require.NoError(t, err)
+			assert.Equal(t, category, info.Find("identity").Get("category"))
+			assert.Equal(t, to != room, strings.Contains(info.String(), push.NS), to)
+		}
+	})
+}
+
+// A recorder keeps what is read from its connection.
+type recorder struct {
+	net.Conn
+	read double.Log
+}
+
+func (r *recorder) Read(p []byte) (int, error) {
+	n, err := r.Conn.Read(p)
+	r.read.Write(p[:n])
+	return n, err
+}
+
+// Without the error, two clients with one resource would replace each other
+// for ever.
+func TestReplacedClientGetsConflict(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		old := &recorder{Conn: s.dial()}
+		_, err := logIn(old, "juliet", "secret", "phone")
+		require.NoError(t, err)
+		s.phone()
+		synctest.Wait()
+		assert.Contains(t, old.read.String(), "<stream:error><conflict ")
+	})
+}
+
+func TestLargeStanzas(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		conn := &recorder{Conn: s.dial()}
+		romeo, err := logIn(conn, "romeo", "secret", "orchard")
+		require.NoError(t, err)
+		const format = `<message type="chat" to=%q><body>%s</body></message>`
+		text := strings.Repeat("a", 200<<10)
+		for range 2 {
+			s.write(romeo, fmt.Sprintf(format, juliet, text))
+			assert.True(t, s.receives(phone, text))
+		}
+		romeo.Raw(fmt.Appendf(nil, format, juliet, text+text)) // the write can fail
+		synctest.Wait()
+		assert.Contains(t, conn.read.String(), "<stream:error><policy-violation ")
+		_, err = romeo.Resume(s.dial())
+		assert.Error(t, err)
 	})
 }

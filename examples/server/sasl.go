@@ -21,6 +21,18 @@ import (
 
 // This file checks the passwords of clients. SASL has the profiles of RFC 6120
 // §6 and XEP-0388. The namespace of a client's request selects the profile.
+//
+// According to their source code, the apps need this of any server:
+//
+//   - Conversations remembers the strongest mechanism with which it has logged
+//     in. So once a server has offered SCRAM-SHA-256-PLUS, it must keep
+//     offering it.
+//   - Monal disables the account if XEP-0388 has SCRAM, but neither channel
+//     binding (XEP-0440) nor downgrade protection (XEP-0474). So a server with
+//     that profile offers SCRAM-SHA-256-PLUS and announces the binding type
+//     tls-exporter, for TLS 1.3 and for TLS 1.2. Some versions of Monal cannot
+//     log in with only one of the two.
+//   - Conversations, Siskin and Snikket can also use SCRAM without XEP-0388.
 
 // authenticate performs the exchange that a client's request begins. It returns
 // a saslFailure if the client may try again. The caller sends the result.
