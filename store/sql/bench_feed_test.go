@@ -71,7 +71,11 @@ func BenchmarkAlertsToACrowd(b *testing.B) {
 }
 
 // BenchmarkChangeForManyEngines changes one account, and then reads the log as
-// often as 100 Engines on one Store do.
+// often as 100 Engines on one Store do. The queries take all the time.
+//
+//	-benchtime 20x    200 cached  20,000 cached
+//	SQLite            55 to 93 ms    70 to 73 ms
+//	  at 74a572c2           65 ms         551 ms
 func BenchmarkChangeForManyEngines(b *testing.B) {
 	for _, cached := range []int{200, 20_000} {
 		b.Run(fmt.Sprint("cached=", cached), func(b *testing.B) {
