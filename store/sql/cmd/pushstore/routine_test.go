@@ -215,6 +215,8 @@ var postgresRoutines = []routine{
 			PUBLICATION everything WITH (create_slot = false, copy_data = false)"
 		migrate_origin
 		sql 'ALTER SUBSCRIPTION copy REFRESH PUBLICATION WITH (copy_data = false)'
+		# The log of another server would be of no use, because it has other txids.
+		origin 'ALTER TABLE push_registrations DISABLE TRIGGER ALL'
 		origin "$(phone romeo)"
 		has_arrived() { sql 'SELECT account FROM push_registrations' | grep -q romeo; }
 		for _ in $(seq 600); do has_arrived && break || sleep 0.1; done
