@@ -330,7 +330,7 @@ func TestUndeliverableStanzas(t *testing.T) {
 		phone, romeo := s.phone(), s.connect("romeo", "orchard")
 		for _, to := range []string{
 			juliet, juliet + "/tablet", "nobody@" + domain + "/phone", xmpp.Domain(room),
-			"push.example.net",
+			"push.example.net", "@" + domain,
 		} {
 			assert.Equal(t, "error", s.set(romeo, to, command), to)
 		}

@@ -6,8 +6,10 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -73,4 +75,48 @@ func TestFirstCalls(t *testing.T) {
 			assert.ElementsMatch(t, slices.Collect(maps.Keys(made)), firstCalls(t))
 		})
 	}
+}
+
+// TestStopAndStart takes the steps of "Start and stop" with a sleeping phone
+// and a connected laptop. Strict must accept them, and the phone rings once.
+func TestStopAndStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var rings atomic.Int32
+		ring := func(context.Context, *push.Notification) error {
+			rings.Add(1)
+			return nil
+		}
+		cfg := push.Config{Host: "example.com", Publisher: push.PublisherFunc(ring), Strict: true}
+		cfg.Store = push.NewMemoryStore()
+		host, _, err := pushhost.New(cfg, push.New)
+		require.NoError(t, err)
+		const enabled = `<enabled xmlns="urn:xmpp:sm:3" resume="true"/>`
+		phone := host.Open(pushhost.Client{JID: juliet + "/phone"})
+		phone.ToClient(phone.FromClient(pushhost.XML(enable)))
+		phone.ToClient(pushhost.XML(enabled))
+		phone.Disconnected()
+		laptop := host.Open(pushhost.Client{JID: juliet + "/laptop"})
+		laptop.ToClient(pushhost.XML(enabled))
+		stanza := pushhost.XML(pushhost.AddStanzaID([]byte(message), juliet, "archive-1"))
+		host.Message(juliet, "archive-1", stanza)
+		phone.ToClient(stanza)
+		laptop.ToClient(stanza)
+
+		laptop.Disconnected()
+		queue := []pushhost.Element{stanza}
+		stored := []pushhost.Client{
+			{JID: juliet + "/phone", State: phone.State(), Queue: queue},
+			{JID: juliet + "/laptop", State: laptop.State(), Queue: queue},
+		}
+		require.NoError(t, host.Close(t.Context()))
+
+		host, _, err = pushhost.New(cfg, push.New)
+		require.NoError(t, err)
+		for _, client := range stored {
+			host.Open(client)
+		}
+		synctest.Sleep(time.Minute)
+		assert.NoError(t, host.Close(t.Context()))
+		assert.EqualValues(t, 1, rings.Load())
+	})
 }
