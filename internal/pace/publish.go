@@ -80,6 +80,9 @@ type Publish struct {
 	// MayBeBlocked is set if a recent error reply can have made the push
 	// service block the device for a while; see the outcome ServiceBlock.
 	MayBeBlocked bool
+	// FollowsBlock is set if it has waited for as long as the outcome
+	// ServiceBlock demands. A call does not, and a restart ends that wait.
+	FollowsBlock bool
 }
 
 // Publish describes the latest publish at the time now.
@@ -97,6 +100,7 @@ func (p *Pacer[S, C]) Publish(now time.Time) Publish {
 		IsOvertaken:  p.state == overtaken,
 		IsRenewed:    p.renewed,
 		MayBeBlocked: p.throttle.mayBeBlocked(now),
+		FollowsBlock: p.throttle.followsBlock,
 	}
 }
 
@@ -121,6 +125,7 @@ const (
 	Transient                                  // after a wait that grows
 	Blamed                                     // after a block: an error blames the device
 	ServiceBlock                               // when the push service's own block has ended
+	Missed                                     // at User.NextRepair, and calls as missed ones
 )
 
 // A Reply describes the end of a publish.
@@ -176,6 +181,10 @@ func (p *Pacer[S, C]) End(
 		p.retryPublish(now, plan, p.quiet.wait(u), cfg)
 		p.limitRetryWait(plan.minWait, d, cfg)
 		return p.nextTry(now, u, cfg)
+	case Missed:
+		p.dropCancelled(drop)
+		p.missFlight(now, p.quiet.wait(u), cfg)
+		return p.nextTry(now, u, cfg)
 	}
 	return time.Time{}
 }
@@ -184,7 +193,7 @@ func (p *Pacer[S, C]) End(
 // service block does not, because its length depends on the error before it.
 func (o Outcome) isFailure() bool {
 	switch o {
-	case Abandoned, Rejected, Disabled, TooBig, Transient, Blamed:
+	case Abandoned, Rejected, Disabled, TooBig, Transient, Blamed, Missed:
 		return true
 	default:
 		return false
@@ -195,6 +204,9 @@ func (o Outcome) isFailure() bool {
 // stanza will be left by then.
 func (p *Pacer[S, C]) nextTry(now time.Time, u User, cfg *Settings) time.Time {
 	next := p.waitOf(u, sendCauses&^waitfor.Quiet) // a quiet time can end at any moment
+	if !p.waiting.hasCall() {
+		next.extend(waitfor.Repair, u.NextRepair)
+	}
 	at := max(next.until, toInstant(now)).Time()
 	if at.Before(p.waiting.lastExpiry(cfg)) {
 		return at
@@ -241,6 +253,17 @@ func (p *Pacer[S, C]) retryPublish(now time.Time, plan retryPlan, quiet wait, cf
 		p.throttle.planRetry(now, plan)
 	}
 	p.resetUnused()
+}
+
+// missFlight moves the stanzas in flight back to the waiting notification, and
+// turns their calls into missed calls. The failure adds no wait.
+func (p *Pacer[S, C]) missFlight(now time.Time, quiet wait, cfg *Settings) {
+	for i := range p.flight {
+		p.flight[i].missAllCalls()
+	}
+	p.retryPublish(now, retryPlan{}, quiet, cfg)
+	p.forgetTries()
+	p.throttle.endFailures()
 }
 
 // postponePublish moves the stanzas in flight back to the waiting notification,
