@@ -18,6 +18,8 @@ func TestParseChatSettings(t *testing.T) {
 	first := func(inside string) string { return strings.Replace(notify(inside), ":1", ":0", 1) }
 	long := strings.Repeat("a", 256)
 	const phone = `<never identity-category="client" identity-type="phone"/>`
+	fluux := func(level string) string { return `<notify xmlns="urn:xmpp:fluux:0">` + level + `</notify>` }
+	off := wishes.ChatSetting{Notify: wishes.NotifyOnMention, MutesLines: true}
 	for _, c := range []struct {
 		name, xml string
 		want      []wishes.ChatSetting
@@ -29,6 +31,11 @@ func TestParseChatSettings(t *testing.T) {
 				{}, {Notify: wishes.NotifyOnMention, Category: "client"},
 				{Notify: wishes.NotifyNever, Category: "client", Type: "phone"},
 			}, nil},
+		{"off in Fluux", `<extensions>` + fluux("none") + `</extensions>`, []wishes.ChatSetting{off}, nil},
+		{"all messages in Fluux", fluux("all"), nil, nil},
+		{"a long level of Fluux", fluux("none" + long), nil, nil},
+		{"the XEP goes before Fluux", `<extensions>` + fluux("none") + notify(`<always/>`) + `</extensions>`, []wishes.ChatSetting{{}, off}, nil},
+		{"Fluux beside the maximum number", `<extensions>` + fluux("none") + notify(strings.Repeat(`<always/>`, 32)) + `</extensions>`, make([]wishes.ChatSetting, 32), nil},
 		{"none", notify(``), []wishes.ChatSetting{}, nil},
 		{"in a bookmark", `<conference xmlns="urn:xmpp:bookmarks:1" name="Verona"><nick>juliet</nick><extensions><x xmlns="some:thing"/>` + notify(`<never/>`) + `</extensions></conference>`, []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
 		{"the first one", `<item>` + notify(`<never/>`) + notify(`<always/>`) + `</item>`, []wishes.ChatSetting{{Notify: wishes.NotifyNever}}, nil},
