@@ -92,6 +92,14 @@ func TestHas(t *testing.T) {
 		{"小明", "https://example.com/小明", false},
 		{"K", "\u212a is Kelvin", true},
 		{"😀", "hi😀", true},
+		// blocks of code
+		{"juliet", "It says:\n```\nlogin of juliet failed\n```", false},
+		{"juliet", "```log\r\njuliet\r\n```\r\nhm", false},
+		{"juliet", "```\na\n```\njuliet?\n```\nb\n```", true},
+		{"juliet", "```\na\n``` juliet?", true},
+		{"juliet", "```\njuliet", true},
+		{"juliet", "```a```\njuliet?\n```b```", true},
+		{"juliet", "see ```\na\n```\njuliet?\n```\nb ```", true},
 		// quoted lines, links and addresses
 		{"juliet", "> juliet said\nno", false},
 		{"juliet", "> romeo said\njuliet?", true},
