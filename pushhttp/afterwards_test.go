@@ -373,6 +373,22 @@ func TestOverviewSaysWhenNodeWasLost(t *testing.T) {
 		time.Sleep(aDay)
 		nodes := fixedCluster{Node: "a", Nodes: []string{"a", "b"}, Losses: []cluster.Loss{loss}}
 		text := s.with(Config{History: s.History, Cluster: nodes}).says("")
-		assert.Regexp(s.t, `01:00 [^.]* node b\.[^.]*01:07`, text)
+		assert.Regexp(s.t, `01:00:00 [^.]* node b\.[^.]*01:07`, text)
+	})
+}
+
+func TestJoinedIncidentCountsItsParts(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		for i, reply := range []error{errLost, errLost, nil, errLost, nil, errLost, nil} {
+			account := fmt.Sprint("user", i, "@example.com")
+			s.replies.set(phone.Node, reply)
+			s.enable(account, phone)
+			s.storeOffline("m", account, 5*time.Minute)
+			if i == 2 {
+				s.lacks(servicesPage, "separate troubles")
+			}
+		}
+		assert.Len(s.t, s.incidents(), 1)
+		s.shows(servicesPage, "4 tries failed", "3 separate troubles")
 	})
 }
