@@ -86,12 +86,16 @@ func (p *Handler) findHolders(ctx context.Context, v *holdersPage, at time.Time)
 }
 
 // showHolders leads to the only account of a token, or else lists the accounts.
+// The address of the list has the masked form of a whole token, because the
+// short form can also be that of another user's token.
 func (p *Handler) showHolders(w http.ResponseWriter, r *http.Request, v holdersPage, at time.Time) {
-	switch short := token.Short(v.node); {
+	switch masked := token.Masked(v.node); {
 	case len(v.Holders) == 1 && v.Unsearched == "":
 		p.redirect(w, v.Holders[0].To)
-	case v.Asked != short && v.Asked != token.Hide(v.Asked):
-		p.redirect(w, pageURL("find", "q", short, "at", formText(at)))
+	case v.Asked != masked && v.Asked != token.Hide(v.Asked):
+		p.redirect(w, pageURL("find", "q", masked, "at", formText(at)))
+	case r.Method == http.MethodPost: // a browser could not go back to the page
+		p.redirect(w, pageURL("find", "q", v.Asked, "at", formText(at)))
 	default:
 		v.Live = false // each update would read the whole database
 		p.render(w, r, http.StatusOK, "holders", &v)

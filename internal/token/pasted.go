@@ -82,12 +82,19 @@ func HasEnds(node, prefix, suffix string) bool {
 // Hide returns a search text in a form that may stand in an address. If the
 // text seems to have a whole token, the result is its short form. Any other
 // text is returned unchanged.
-func Hide(text string) string {
+func Hide(text string) string { return shortenIn(text, Short) }
+
+// Mask is like Hide, but returns the masked form, which means only one token.
+func Mask(text string) string { return shortenIn(text, Masked) }
+
+// shortenIn returns the result of shorten for the token in a text, or the text
+// if it seems to have no whole token.
+func shortenIn(text string, shorten func(node string) string) string {
 	pasted := Parse(text).text
 	if !hasToken(text) && !hasToken(pasted) {
 		return text
 	}
-	return Short(strings.TrimPrefix(pasted, push2Node))
+	return shorten(strings.TrimPrefix(pasted, push2Node))
 }
 
 // hasToken reports whether a text has a long word with a digit or a capital
