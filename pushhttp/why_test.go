@@ -1,0 +1,176 @@
+package pushhttp
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+	parts "github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/wishes"
+)
+
+// This file tests what a message's page says about why a device rang.
+
+var onPhone = push.SessionID{Account: juliet, ID: "s1"}
+
+// connect opens a session of Juliet's phone.
+func (s *scene) connect() {
+	s.raise(push.SessionOpen{Session: onPhone, JID: juliet + "/phone"},
+		push.PushEnable{Session: onPhone, Key: phone})
+}
+
+// unfolded returns the text of the page of Juliet's message m1, up to its hints
+// and its folded history.
+func (s *scene) unfolded() string {
+	synctest.Wait()
+	page := s.get(pageURL("story", "jid", juliet, "stanza", "m1")).Body.String()
+	page, _, found := strings.Cut(page, "</section>")
+	require.True(s.t, found)
+	return plain(page)
+}
+
+// slowly accepts each notification after the given time.
+func slowly(d time.Duration) push.PublisherFunc {
+	return func(context.Context, *push.Notification) error {
+		time.Sleep(d)
+		return nil
+	}
+}
+
+func TestPageSaysOnceWhyDeviceRang(t *testing.T) {
+	st := chat("m1", juliet)
+	queue := []push.Stanza{st}
+	archived := push.ArchiveAdded{Account: juliet, Stanza: st}
+	call := archived
+	call.Stanza.Class = push.ClassUrgent
+	stories := map[push.Reason][2]push.Event{
+		push.ReasonNoSession:      {push.SessionClose{Session: onPhone}, archived},
+		push.ReasonUnacknowledged: {archived, push.AckDelayed{Session: onPhone, Stanzas: queue}},
+		push.ReasonConnectionLost: {
+			archived, push.HibernationStart{Session: onPhone, Stanzas: queue},
+		},
+		push.ReasonQueued: {
+			push.HibernationStart{Session: onPhone},
+			push.StanzaQueued{Session: onPhone, Stanza: st},
+		},
+		push.ReasonOffline: {
+			push.SessionClose{Session: onPhone}, push.Offline{Account: juliet, Stanza: st},
+		},
+		push.ReasonCall: {push.SessionActive{Session: onPhone}, call},
+	}
+	services := map[string]push.PublisherFunc{
+		"accepts": failWith(nil),
+		"is slow": slowly(11 * time.Second),
+		"is down": failWith(push.ErrNotReached),
+		"refuses": failWith(errLost),
+	}
+	for reason, events := range stories {
+		for name, publish := range services {
+			for _, pause := range []time.Duration{0, 30 * time.Second} {
+				synctest.Test(t, func(t *testing.T) {
+					s := startOn(t, nil, publish)
+					defer s.stop()
+					s.connect()
+					s.raise(events[0])
+					time.Sleep(pause)
+					s.raise(events[1])
+					time.Sleep(20 * time.Second)
+					text := s.unfolded()
+					why := fill(wordOf(reason).text, "phone", "").String()
+					assert.Equal(t, 1, strings.Count(text, why), "%v, %s: %s", reason, name, text)
+					assert.NotContains(t, text, "already had")
+				})
+			}
+		}
+	}
+}
+
+// The user wants only mentions, but the server cannot read the line.
+func TestPageSaysWhyUnreadableLineRang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startOn(t, nil, failWith(nil))
+		defer s.stop()
+		const room = "ball@rooms.example.net"
+		s.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone,
+			Wishes: &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{
+				{Room: room, Allow: wishes.RoomMentioned, Nick: "Juliet"},
+			}}})
+		line := chat("m1", juliet)
+		line.From = room + "/Tybalt"
+		line.Type = push.MessageGroupchat
+		line.Content = push.ContentEncrypted
+		s.raise(push.RoomMessage{Account: juliet, Stanza: line})
+		time.Sleep(time.Minute)
+		assert.Contains(t, s.unfolded(), detailText(parts.DetailEncrypted).String())
+	})
+}
+
+// A connected client acknowledges a call while the push service takes a second.
+func TestPageSaysThatDeviceAlreadyHadMessage(t *testing.T) {
+	story := func(by push.SessionID, after time.Duration) (text string) {
+		synctest.Test(t, func(t *testing.T) {
+			s := startOn(t, nil, slowly(time.Second))
+			defer s.stop()
+			s.connect()
+			if by != onPhone {
+				s.raise(push.SessionOpen{Session: by, JID: juliet + "/laptop"})
+			}
+			call := chat("m1", juliet)
+			call.Class = push.ClassUrgent
+			s.raise(push.ArchiveAdded{Account: juliet, Stanza: call})
+			time.Sleep(after)
+			s.raise(push.Acknowledged{Session: by, IDs: []string{"m1"}})
+			time.Sleep(time.Minute)
+			text = s.unfolded()
+			require.Contains(t, text, "1 device was notified")
+		})
+		return text
+	}
+	const had = "phone already had the message"
+	assert.Contains(t, story(onPhone, 0), had)
+	assert.NotContains(t, story(onPhone, 2*time.Second), had)
+	assert.NotContains(t, story(push.SessionID{Account: juliet, ID: "s2"}, 0), had)
+}
+
+const ofLostNode = "If a node is lost"
+
+// If a node is lost, the cluster closes its sessions, and decides again about
+// their latest messages.
+func TestPageOfMessageThatWasLiveOnLostNode(t *testing.T) {
+	for _, reply := range []error{nil, push.ErrNotReached} {
+		for _, takeover := range []time.Duration{6 * time.Second, time.Minute} {
+			synctest.Test(t, func(t *testing.T) {
+				s := startOn(t, nil, failWith(reply))
+				defer s.stop()
+				node := s.with(Config{History: s.History, Cluster: fixedCluster{Node: "b"}})
+				s.connect()
+				message := push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)}
+				s.raise(message)
+				time.Sleep(takeover)
+				s.raise(push.SessionClose{Session: onPhone}, message)
+				time.Sleep(time.Minute)
+				text := node.unfolded()
+				assert.Equal(t, 1, strings.Count(text, "may have got it"), text)
+				assert.Equal(t, 1, strings.Count(text, ofLostNode), text)
+				assert.NotContains(t, text, "is not connected")
+				assert.NotContains(t, s.unfolded(), ofLostNode, "without a cluster")
+			})
+		}
+	}
+}
+
+func TestPageOfOrdinaryMessageBlamesNoNode(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.write()
+		text := s.with(Config{History: s.History, Cluster: fixedCluster{Node: "b"}}).unfolded()
+		assert.Contains(s.t, text, "is not connected")
+		assert.NotContains(s.t, text, ofLostNode)
+	})
+}
