@@ -3,6 +3,7 @@ package pushhttp
 import (
 	"context"
 	"fmt"
+	"html"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -235,7 +236,7 @@ func (s *scene) press(page, action string) (next string) {
 	values := url.Values{"since": {"0s"}} // chosen from a list on a service's page
 	input := regexp.MustCompile(`name="(\w+)" value="([^"]*)"`)
 	for _, m := range input.FindAllStringSubmatch(form, -1) {
-		values.Set(m[1], m[2])
+		values.Add(m[1], html.UnescapeString(m[2]))
 	}
 	w := s.post(action, values)
 	require.Equal(s.t, http.StatusSeeOther, w.Code)

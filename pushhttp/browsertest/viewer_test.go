@@ -89,6 +89,34 @@ func TestUpdateKeepsFilter(t *testing.T) {
 		`["device", "from"].map((name) => document.forms.filter[name].value)`))
 }
 
+// The update comes between the keys of a time, while the field has no value.
+// The fields of the time are in the order of American English.
+func TestUpdateKeepsHalfTypedTime(t *testing.T) {
+	s := watchNight(t, "account?jid="+juliet)
+	s.do(click("#filters summary"), withElement("#filter [name=from]", "e.focus()"),
+		chromedp.KeyEvent("0203"))
+	s.bringNews()
+	s.do(chromedp.KeyEvent("2020\t040506A"))
+	s.update()
+	s.follow("#filter button")
+	assert.Contains(t, eval[string](s, `location.search`), "from=2020-02-03T04%3A05%3A06")
+}
+
+// Further devices are disabled while the operator reads the question.
+func TestUpdateRenewsQuestion(t *testing.T) {
+	s := watchNight(t, "account?jid="+juliet)
+	s.do(click("#revive summary"), withElement("#revive button", "e.focus()"))
+	s.fits("enable-one")
+	s.bringNews()
+	assert.Contains(t, eval[string](s, `document.activeElement.form.innerText`), "a new phone")
+	s.fits("enable-several")
+	s.follow("#revive button")
+	s.see("were enabled again")
+	s.fits("enabled")
+	assert.Equal(t, []string{"Enable tablet again…"}, eval[[]string](s,
+		`[...document.querySelectorAll("#revive summary")].map((e) => e.textContent)`))
+}
+
 // The form of a list is in no fold, so the update does not skip it.
 func TestUpdateKeepsTypedText(t *testing.T) {
 	s := watchNight(t, "devices")

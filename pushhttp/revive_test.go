@@ -1,0 +1,120 @@
+package pushhttp
+
+import (
+	"net/http"
+	"net/url"
+	"regexp"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push"
+)
+
+// This file tests which devices "Enable again" changes, and its notices.
+
+var noticeElement = regexp.MustCompile(`(?s)<p [^>]*role="status">.*?</p>`)
+
+// notice returns the confirmation of an action on a page, or "".
+func (s *scene) notice(address string) string {
+	synctest.Wait()
+	return plain(noticeElement.FindString(s.get(address).Body.String()))
+}
+
+// disabled returns the nodes of the disabled devices of an account.
+func (s *scene) disabled(account string) (nodes []string) {
+	st, err := s.Inspect(s.t.Context(), account)
+	require.NoError(s.t, err)
+	for _, r := range st.Registrations {
+		if !r.Health.Disabled.IsZero() {
+			nodes = append(nodes, r.Node)
+		}
+	}
+	return nodes
+}
+
+// lose gives Juliet a device, and lets its push service disable it.
+func (s *stage) lose(service, node string, reply error) {
+	s.enable(juliet, push.Key{Service: service, Node: node})
+	s.replies.set(node, reply)
+	s.write()
+	require.Contains(s.t, s.disabled(juliet), node)
+}
+
+func TestEnableAgainChangesTheDevicesThatItNames(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		const nurse = "nurse@example.com"
+		s.lose(appServer, "phone", errLost)
+		s.lose(appServer, "", &push.ReplyError{Type: "cancel", Condition: "gone"})
+		s.lose("push.example.org", "tablet", errLost)
+		s.enable(juliet, push.Key{Service: appServer, Node: "watch"})
+		s.enable(nurse, phone)
+		s.storeOffline("n", nurse, time.Minute)
+
+		page := s.get(userPage).Body.String()
+		forms := regexp.MustCompile(`(?s)<form [^>]*action="revive">.*?</form>`)
+		require.Len(s.t, forms.FindAllString(page, -1), 2, "one for each push service")
+		question := plain(forms.FindString(page))
+		assert.Contains(s.t, question, "phone")
+		assert.Contains(s.t, question, "device at "+appServer)
+		assert.NotRegexp(s.t, "tablet|watch", question)
+
+		assert.Contains(s.t, s.notice(s.press(page, "revive")), "were enabled again")
+		assert.Equal(s.t, []string{"tablet"}, s.disabled(juliet))
+		assert.Equal(s.t, []string{"phone"}, s.disabled(nurse))
+	})
+}
+
+// The tablet was disabled after the operator had opened the page.
+func TestEnableAgainRefusesOutdatedForm(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, "phone", errLost)
+		s.lose(appServer, "tablet", errLost)
+		form := url.Values{
+			"jid": {juliet}, "service": {appServer}, "since": {"0s"}, "of": {deviceKey(phone)},
+		}
+		assert.Equal(s.t, http.StatusConflict, s.post("revive", form).Code)
+		assert.Len(s.t, s.disabled(juliet), 2)
+	})
+}
+
+func TestEnabledAgainEndsWithNextRefusal(t *testing.T) {
+	for _, address := range []string{userPage, servicesPage} {
+		onStage(t, push.Config{}, func(s *stage) {
+			s.lose(appServer, "phone", errLost)
+			page := s.get(address).Body.String()
+			enabled := s.press(page, "revive")
+			unmatched := s.press(page, "revive")
+			time.Sleep(time.Hour)
+			assert.Contains(s.t, s.notice(enabled), "enabled", address)
+			assert.Contains(s.t, s.notice(unmatched), "No disabled device", address)
+			s.write()
+			assert.Empty(s.t, s.notice(enabled), address)
+			assert.Empty(s.t, s.notice(unmatched), address)
+		})
+	}
+}
+
+func TestEnabledAgainEndsWithRemoval(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, "phone", errLost)
+		next := s.press(s.get(userPage).Body.String(), "revive")
+		s.raise(push.PushDisable{Session: push.SessionID{Account: juliet}, Key: phone})
+		assert.Empty(s.t, s.notice(next))
+	})
+}
+
+// The operator enables only the devices with one of two errors.
+func TestEnabledAgainBesideOlderRefusal(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, "phone", errLost)
+		s.lose(appServer, "tablet", &push.ReplyError{Type: "cancel", Condition: "gone"})
+		form := url.Values{"service": {appServer}, "cause": {"gone"}, "since": {"1h"}}
+		w := s.post("revive", form)
+		assert.Equal(s.t, []string{"phone"}, s.disabled(juliet))
+		assert.Contains(s.t, s.notice(w.Header().Get("Location")), "1 user")
+	})
+}
