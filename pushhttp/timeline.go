@@ -75,6 +75,8 @@ type entry struct {
 	Verdicts []verdictView `json:"verdicts,omitempty"`
 	Publish  *publishView  `json:"publish,omitempty"`
 	Notes    []note        `json:"notes,omitempty"`
+
+	isOwn bool // the event is about one message, which the user has sent
 }
 
 type stanzaView struct {
@@ -140,6 +142,7 @@ func (a *accountInfo) eventEntry(l *line, results map[notification]*delivery) en
 		Session: a.shown.id(l.session()),
 		More:    more,
 	}
+	e.isOwn = isOwn(l.event) || len(stanzas) == 1 && slices.ContainsFunc(l.verdicts, isReflection)
 	if l.number != 0 {
 		e.Story = pageURL("story", "jid", a.jid, "event", strconv.FormatUint(l.number, 10))
 	}

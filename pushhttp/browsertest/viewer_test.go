@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/cdproto/performance"
 	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/assert"
@@ -129,9 +128,7 @@ func TestUpdateKeepsTypedText(t *testing.T) {
 func TestUpdateKeepsZone(t *testing.T) {
 	s := watch(t)
 	s.night()
-	_, err := chromedp.Call(s.ctx, emulation.SetTimezoneOverride,
-		emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
-	require.NoError(t, err)
+	s.moveTo("Asia/Tokyo")
 	s.load("account?at=2020-02-02T02:02&from=2020-02-02T02:02&jid=" + juliet)
 	s.bringNews()
 	assert.Equal(t, []string{"Asia/Tokyo", "2020-02-02T11:02"}, eval[[]string](s,

@@ -1,0 +1,62 @@
+package pushhttp
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/pushhost"
+)
+
+// This file tests the filter of a user's page.
+
+// Without the script, the form sends no zone.
+func TestFilterOfAnotherZoneIsShownInUTC(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.login("phone", "token").Close()
+		s.write()
+		page := s.get(pageURL("account", "jid", juliet, "tz", "330",
+			"from", "2000-01-01T05:30", "to", "2000-01-01T05:40")).Body.String()
+		assert.Contains(s.t, page, "stanza=m1")
+		assert.Contains(s.t, page, `name="from" value="2000-01-01T00:00:00"`)
+		assert.Contains(s.t, page, `name="to" value="2000-01-01T00:10:00"`)
+		assert.NotContains(s.t, page, "tz=")
+	})
+}
+
+// Juliet answers on her laptop. The copy wakes her phone, which can then remove
+// its alert. She also writes in a room.
+func TestFilterNotNotifiedOmitsOwnMessages(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		c := s.sleepInRoom()
+		s.login("laptop", "")
+		c.ToClient(pushhost.XML(`<message type="chat" from="romeo@example.net/orchard">
+			<body>Hi</body></message>`))
+		time.Sleep(time.Minute)
+		reply := pushhost.AddStanzaID(fmt.Appendf(nil, `<message xmlns="jabber:client"
+			type="chat" from="%s/laptop" to="romeo@example.net"><body>Hi</body></message>`,
+			juliet), juliet, "own")
+		s.host.Message(juliet, "own", pushhost.XML(reply))
+		c.ToClient(pushhost.XML(fmt.Sprintf(`<message type="chat" from="%s" to="%[1]s/phone">
+			<sent xmlns="urn:xmpp:carbons:2"><forwarded xmlns="urn:xmpp:forward:0">%s</forwarded>
+			</sent></message>`, juliet, reply)))
+		time.Sleep(5 * time.Minute)
+		s.shows(pageURL("story", "jid", juliet, "stanza", "own"), "wake-up")
+		c.ToClient(pushhost.XML(`<message type="groupchat" from="ball@rooms.example.net/Juliet">
+			<body>Hi</body></message>`))
+		time.Sleep(time.Minute)
+		s.shows(userPage, "from ball@rooms.example.net/Juliet")
+
+		var list struct {
+			Messages []struct{ ID string }
+			Events   []struct{ Stanzas []struct{ ID, From string } }
+		}
+		s.data(userPage+"&only=untold", &list)
+		assert.Empty(s.t, list.Messages)
+		s.data(userPage+"&only=untold&view=events", &list)
+		assert.NotRegexp(s.t, "own|/Juliet", fmt.Sprint(list.Events))
+	})
+}
