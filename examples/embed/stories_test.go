@@ -395,9 +395,10 @@ func TestLargeStanzas(t *testing.T) {
 			s.write(romeo, fmt.Sprintf(format, juliet, text))
 			assert.True(t, s.receives(phone, text))
 		}
+		phone.Close()
 		romeo.Raw(fmt.Appendf(nil, format, juliet, text+text)) // the write can fail
 		synctest.Wait()
-		assert.Contains(t, conn.read.String(), "<stream:error><policy-violation ")
+		require.Contains(t, conn.read.String(), "<stream:error><policy-violation ")
 		_, err = romeo.Resume(s.dial())
 		assert.Error(t, err)
 	})
