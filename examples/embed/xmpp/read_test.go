@@ -38,6 +38,7 @@ func TestRewrittenElementIsLimited(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add(`<message xmlns="jabber:client" to="a@b"><body xml:lang="en">"Hi"</body></message>`)
 	f.Add(`<iq xmlns:p="urn:p" id="1"><p:query p:a="b"><![CDATA[<]]><q:x/></p:query></iq>`)
+	f.Add(`<message xmlns:p="urn:p" p:to="a"><x p:b="c"/></message>`)
 	f.Fuzz(func(t *testing.T, text string) {
 		if e := Parse([]byte(text)); e != (Element{}) {
 			assert.Equal(t, e, Parse(e.XML()))
