@@ -163,8 +163,9 @@ func TestClientsOfAServerThatPings(t *testing.T) {
 			go s.serve(far)
 			return near, nil
 		}
-		config := pushtest.ClientConfig{Dial: dial, FailOnHints: true}
-		return pushtest.Clients(t, config)
+		return pushtest.Clients(t, pushtest.ClientConfig{
+			Dial: dial, VirtualTime: true, FailOnHints: true,
+		})
 	}
 	synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, start) })
 }

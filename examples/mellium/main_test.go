@@ -43,11 +43,11 @@ func TestIntegration(t *testing.T) {
 	var logged strings.Builder
 	log.SetOutput(&logged)
 	defer log.SetOutput(os.Stderr)
-	synctest.Test(t, func(t *testing.T) { integration(t, net.Pipe) })
+	synctest.Test(t, func(t *testing.T) { integration(t, true, net.Pipe) })
 	assert.NotContains(t, logged.String(), "pushhost:")
 }
 
-func integration(t *testing.T, pipe func() (near, far net.Conn)) {
+func integration(t *testing.T, virtualTime bool, pipe func() (near, far net.Conn)) {
 	pushtest.Integration(t, func(t testing.TB, service func([]byte) [][]byte) pushtest.Server {
 		link, far := pipe()
 		go otherServer(t, far, service)
@@ -68,6 +68,7 @@ func integration(t *testing.T, pipe func() (near, far net.Conn)) {
 				return nil
 			},
 			Route:       func(stanza []byte) { far.Write(stanza) },
+			VirtualTime: virtualTime,
 			FailOnHints: true,
 		})
 	})
@@ -81,7 +82,7 @@ func TestIntegrationOverTCP(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
-	integration(t, func() (near, far net.Conn) {
+	integration(t, false, func() (near, far net.Conn) {
 		near, err := net.Dial("tcp", l.Addr().String())
 		require.NoError(t, err)
 		far, err = l.Accept()
