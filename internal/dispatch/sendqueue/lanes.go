@@ -21,7 +21,8 @@ const (
 	// New is for a device without an accepted publish.
 	New
 	// Retry is for a notification that the service has answered with an error.
-	// It gets a slot only while a quarter of them are free; but see isStarved.
+	// It gets a slot only while a quarter of them are free; but see isStarved
+	// and mayRetryInWindow.
 	Retry
 	// Ignored is for a device that the service seems to ignore. It gets a slot
 	// only while half of them are free; but see isStarved.
@@ -65,9 +66,9 @@ type Ticket struct {
 	IsSilent bool
 }
 
-// isForWindow reports whether the notification can use a slot of the window. A
-// silent publish cannot, because nothing shows how long it waits in the
-// service.
+// isForWindow reports whether the notification sizes the window, and can use
+// all its slots. A silent publish cannot, because nothing shows how long it
+// waits in the service.
 func (t Ticket) isForWindow() bool { return t.Lane.isFirstTry() && !t.IsSilent }
 
 // crowdSize is the number of waiting notifications with the same Senders, after

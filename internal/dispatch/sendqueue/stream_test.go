@@ -1,6 +1,7 @@
 package sendqueue
 
 import (
+	"cmp"
 	"container/heap"
 	"math"
 	"math/rand/v2"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // A bench plays a Queue with default limits and its push service, in steps of
@@ -120,6 +122,123 @@ func newStream() *bench {
 	b := newBench(400 * ms)
 	b.run(2000, 14*time.Second)
 	return b
+}
+
+// crowd adds the given number of first tries at once.
+func (b *bench) crowd(phones int) { b.run(phones*100, 10*ms) }
+
+// TestColdStart has a stream that needs 2,000 slots.
+func TestColdStart(t *testing.T) {
+	assert.Less(t, newBench(200*ms).run(10_000, 5*time.Second).wait, time.Second)
+}
+
+// TestNearbyService checks that a service with a short round trip gets a wide
+// window only for a large crowd.
+func TestNearbyService(t *testing.T) {
+	b := newBench(20 * ms)
+	b.crowd(3000)
+	got := b.run(0, time.Second)
+	assert.Zero(t, b.Waiting())
+	assert.LessOrEqual(t, got.mostInFlight, 64+100)
+
+	b.crowd(50_000)
+	b.run(0, 2*time.Second)
+	assert.Zero(t, b.Waiting())
+}
+
+// TestCrowdKeepsItsLimit checks the numbers in docs/limits.md.
+func TestCrowdKeepsItsLimit(t *testing.T) {
+	for _, trip := range []time.Duration{20 * ms, 400 * ms} {
+		for phones, most := range map[int]int{10_000: 512, 80_000: 1024} {
+			b := newBench(trip)
+			b.crowd(phones)
+			got := b.run(0, 15*trip)
+			assert.LessOrEqual(t, got.mostInFlight, most, "%d phones at %v", phones, trip)
+		}
+	}
+}
+
+// TestArrivingCrowd has a crowd whose arrivals keep 1,200 slots busy. It loses
+// those when the arrivals end.
+func TestArrivingCrowd(t *testing.T) {
+	b := newBench(200 * ms)
+	assert.LessOrEqual(t, b.run(6000, 2*time.Second).mostInFlight, 1200+448)
+	b.run(0, 600*ms)
+	assert.LessOrEqual(t, b.run(0, 5*time.Second).mostInFlight, 512)
+}
+
+// TestCrowdAtWeakService checks how long the service's queue gets, because a
+// call waits behind it.
+func TestCrowdAtWeakService(t *testing.T) {
+	for capacity, limit := range map[int]time.Duration{100: 800 * ms, 500: 800 * ms, 1000: 400 * ms} {
+		b := newBench(200 * ms)
+		b.capacity = capacity
+		b.crowd(20_000)
+		assert.Less(t, b.run(0, 15*time.Second).inService, limit, "%d a second", capacity)
+	}
+}
+
+// TestFewFailures checks that no backlog builds if 4 % of the publishes fail or
+// are slow. At a nearby service, those hold most of the slots.
+func TestFewFailures(t *testing.T) {
+	for name, c := range map[string]struct {
+		result Result
+		takes  time.Duration // zero for the usual time
+	}{
+		"refused": {Refused, 0},
+		"ignored": {Missing, 30 * time.Second},
+		"slow":    {Accepted, 900 * ms},
+		"overdue": {Accepted, 3 * time.Second},
+	} {
+		for rate, trip := range map[int]time.Duration{500: 200 * ms, 4000: 20 * ms} {
+			b := newBench(trip)
+			random := rand.New(rand.NewPCG(3, 4))
+			usual := lognormal(0.3)
+			fails := make(map[uint64]bool) // the publishes begin in the order of their numbers
+			var number uint64
+			b.scatter = func() float64 {
+				number++
+				if random.IntN(100) >= 4 {
+					return usual()
+				}
+				fails[number] = true
+				return float64(cmp.Or(c.takes, trip)) / float64(trip)
+			}
+			b.result = func(number uint64) Result {
+				if fails[number] {
+					return c.result
+				}
+				return Accepted
+			}
+			got := b.run(rate, time.Duration(60_000/rate)*time.Second/2)
+			assert.Less(t, got.wait, 250*ms, "%s, %d a second", name, rate)
+		}
+	}
+}
+
+// TestCrowdWithSlowReplies lets three replies in a hundred take two seconds.
+// Without those, the crowd needs nine seconds.
+func TestCrowdWithSlowReplies(t *testing.T) {
+	b := newBench(200 * ms)
+	random := rand.New(rand.NewPCG(3, 4))
+	usual := lognormal(0.3)
+	b.scatter = func() float64 {
+		if random.IntN(100) < 3 {
+			return 10
+		}
+		return usual()
+	}
+	b.crowd(20_000)
+	b.run(0, 15*time.Second)
+	assert.Zero(t, b.Waiting())
+}
+
+// TestSilenceInStream checks that a stream has few spare slots, which a sudden
+// fault would fill.
+func TestSilenceInStream(t *testing.T) {
+	b := newStream()
+	b.trip = time.Hour
+	assert.LessOrEqual(t, b.run(2000, 1500*ms).mostInFlight, 800+800/8+5)
 }
 
 func TestStreamBuildsNoBacklog(t *testing.T) {
@@ -241,6 +360,36 @@ func TestStreamDoesNotFloodWeakService(t *testing.T) {
 	assert.Greater(t, got.sent, 40*1500*85/100)
 }
 
+// TestLongOverload checks that the window does not take the service's queue for
+// a longer way, or that queue would grow each time that the window relearns.
+func TestLongOverload(t *testing.T) {
+	b := newBench(200 * ms)
+	b.capacity = 1000
+	b.run(1200, 20*time.Second)
+	got := b.run(1200, time.Minute)
+	assert.Less(t, got.inService, 700*ms)
+	assert.Greater(t, got.sent, 60*1000*90/100)
+}
+
+// TestRefusalsAtLimit has a service that refuses what exceeds its limit. It
+// must not refuse more than the window tolerates.
+func TestRefusalsAtLimit(t *testing.T) {
+	for _, limit := range []int{100, 400} {
+		b := newBench(200 * ms)
+		b.scatter = lognormal(0.1)
+		refused := 0
+		b.result = func(uint64) Result {
+			if len(b.flights) >= limit {
+				refused++
+				return Refused
+			}
+			return Accepted
+		}
+		got := b.run(limit*7, 30*time.Second)
+		assert.Less(t, refused, got.sent/16, "limit %d", limit)
+	}
+}
+
 func TestStreamKeepsWeakServiceBusy(t *testing.T) {
 	b := newBench(700 * ms)
 	b.capacity = 500
@@ -292,6 +441,57 @@ func TestWindowClosesWithLink(t *testing.T) {
 	b.result = nil
 	b.run(2000, 25*time.Second)
 	assert.Less(t, b.run(2000, time.Second).wait, 250*ms)
+}
+
+// TestLostLinkIsColdStart checks that a service whose link has failed gets its
+// publishes no faster than after a start. Their rate may have ended the link.
+func TestLostLinkIsColdStart(t *testing.T) {
+	for name, fail := range map[string]func(b *bench){
+		"with errors": func(b *bench) {
+			b.result = func(uint64) Result { return Missing }
+			for !b.Broken() {
+				b.run(2000, 10*ms)
+			}
+			b.result = nil
+		},
+		"silently": func(b *bench) {
+			b.trip = time.Hour
+			b.run(2000, 500*ms)
+			b.trip = 400 * ms
+		},
+	} {
+		b, cold := newStream(), newBench(400*ms)
+		fail(b)
+		sent, sentCold := b.run(500_000, 10*ms).sent, cold.run(500_000, 10*ms).sent
+		for step := range 50 {
+			sent += b.run(2000, 100*ms).sent
+			sentCold += cold.run(2000, 100*ms).sent
+			require.LessOrEqual(t, sent, sentCold, "%s, step %d", name, step)
+		}
+	}
+}
+
+// TestRetriesAreNoLoad checks that retries do not widen the window.
+func TestRetriesAreNoLoad(t *testing.T) {
+	b := newBench(200 * ms)
+	b.crowd(10_000)
+	for range 300 {
+		for range 50 {
+			b.add(Retry)
+		}
+		require.LessOrEqual(t, b.run(0, 10*ms).mostInFlight, 512)
+	}
+}
+
+// TestRetriesKeepUp repeats 4 % of a stream, which needs 40 slots.
+func TestRetriesKeepUp(t *testing.T) {
+	b := newBench(200 * ms)
+	b.run(5000, 4*time.Second)
+	for range 500 {
+		b.add(Retry)
+		b.add(Retry)
+		require.Less(t, b.run(5000, 10*ms).wait, 250*ms)
+	}
 }
 
 // TestRetriesDuringStream checks that retries get slots, although a stream
