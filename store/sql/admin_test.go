@@ -13,7 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/store/sql"
+	"github.com/xmpp-push/push/store/sql/internal/pgtest"
+	"github.com/xmpp-push/push/store/sql/postgres"
 )
 
 // populate stores n accounts, which is several pages. Each has a registration
@@ -294,13 +297,17 @@ func TestBulkOutlastsTimeLimits(t *testing.T) {
 }
 
 // TestBulkOutlastsTransactionTimeout lets each transaction on a whole table
-// wait for a lock, for longer than the database allows a transaction.
+// wait for a lock, for longer than the database allows a transaction. That
+// limit exists since PostgreSQL 17.
 func TestBulkOutlastsTransactionTimeout(t *testing.T) {
+	testenv.Long(t)
 	t.Parallel()
-	admin := newPostgres(t)
-	if _, err := admin.handle(t).Exec("SHOW transaction_timeout"); err != nil {
-		t.Skip("needs PostgreSQL 17: ", err)
-	}
+	t.Run("postgres18", testBulkOutlastsTransactionTimeout)
+}
+
+func testBulkOutlastsTransactionTimeout(t *testing.T) {
+	server := pgtest.New18(t)
+	admin := database{sqlstore.Postgres, server.URL, "push_", postgres.Open, server}
 	admin.open(t, nil)
 	d := admin
 	d.where += "&transaction_timeout=1s"
