@@ -1,0 +1,356 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
+)
+
+// This file tests the unread counts that an Engine keeps for logged-out phones.
+
+// A countsWorld is an Engine whose users have one phone each. Its methods are
+// the steps of a story.
+type countsWorld struct {
+	*Engine
+	t      *testing.T
+	store  Store
+	users  []string
+	phones double.Publisher
+
+	storeIsDown, serviceIsDown atomic.Bool
+	laptopIsOn                 bool
+	stanzas                    int
+	lastText, lastCall         string // the IDs of Romeo's latest ones
+}
+
+// countsSetups contains the Stores and modes of the stories.
+var countsSetups = []struct {
+	store func(double.Hook) Store
+	keep  KeepMode
+}{
+	{func(h double.Hook) Store { return double.NewStore(h) }, KeepLate},
+	{func(h double.Hook) Store { return double.NewStore(h).Full() }, KeepAll},
+	{func(h double.Hook) Store { return double.NewFeedStore(h) }, KeepLate},
+}
+
+// byOtherProgram marks the calls of the Store that take no time, and never fail.
+type byOtherProgram struct{ context.Context }
+
+// newCountsWorld returns a world in which a read takes 0.7 seconds, so the reads
+// of a crowd take longer than an alert waits. The Engine keeps counts only if
+// the phones had a session.
+func newCountsWorld(t *testing.T, setup, accounts int, hadSession bool) *countsWorld {
+	w := &countsWorld{t: t, users: users(accounts)}
+	w.store = countsSetups[setup].store(func(ctx context.Context, method, account string) error {
+		if _, isOther := ctx.(byOtherProgram); isOther {
+			return nil
+		}
+		_ = double.Slow(700*time.Millisecond, "List")(ctx, method, account)
+		return double.Failing(&w.storeIsDown)(ctx, method, account)
+	})
+	w.phones.SetReply(func(context.Context, *Notification) error {
+		if w.serviceIsDown.Load() {
+			return ErrNotReached
+		}
+		return nil
+	})
+	w.Engine = newEngine(t, Config{
+		Store: w.store, Keep: countsSetups[setup].keep, Publisher: &w.phones,
+		Policy: Policy{Expire: 24 * time.Hour, RetryMax: time.Minute},
+		Logger: slog.New(slog.DiscardHandler),
+	})
+	t.Cleanup(func() {
+		w.storeIsDown.Store(false)
+		_ = closeWithin(t, w.Engine, time.Minute)
+		pass(time.Hour)
+	})
+	w.add(phone)
+	if hadSession {
+		w.visit("phone")
+	}
+	pass(time.Hour)
+	return w
+}
+
+// each raises an event for all users at once.
+func (w *countsWorld) each(event func(account string) Event) {
+	var all sync.WaitGroup
+	for _, account := range w.users {
+		all.Go(func() { _, _ = w.Handle(w.t.Context(), event(account)) }) // the Store can be down
+	}
+	all.Wait()
+}
+
+func (w *countsWorld) open(device string) {
+	w.each(func(account string) Event {
+		return SessionOpen{Session: SessionID{account, device}, JID: account + "/" + device}
+	})
+}
+
+func (w *countsWorld) close(device string) {
+	w.each(func(account string) Event { return SessionClose{Session: SessionID{account, device}} })
+}
+
+// visit lets a device log in and out, without enabling push.
+func (w *countsWorld) visit(device string) {
+	w.open(device)
+	w.close(device)
+}
+
+// add and remove change the Store behind the Engine's back.
+func (w *countsWorld) add(k Key) {
+	for _, account := range w.users {
+		r := Registration{Account: account, Key: k, Client: "/" + k.Node, Enabled: time.Now()}
+		_, err := w.store.Enable(byOtherProgram{w.t.Context()}, r, 0)
+		require.NoError(w.t, err)
+	}
+}
+
+func (w *countsWorld) remove(k Key) {
+	for _, account := range w.users {
+		_, err := w.store.Remove(byOtherProgram{w.t.Context()}, account, k)
+		require.NoError(w.t, err)
+	}
+}
+
+// send archives a message from Romeo, and returns its ID.
+func (w *countsWorld) send(format string, args ...any) string {
+	w.stanzas++
+	id := fmt.Sprint("m", w.stanzas)
+	st, err := ParseStanza(id, fmt.Appendf(nil,
+		`<message type="chat" from="romeo@example.net/a" id=%q>%s</message>`,
+		id, fmt.Sprintf(format, args...)))
+	require.NoError(w.t, err)
+	w.each(func(account string) Event { return ArchiveAdded{Account: account, Stanza: st} })
+	return id
+}
+
+// say lets Romeo mention the user in a room, and returns the ID of that line.
+func (w *countsWorld) say(more string) string {
+	w.stanzas++
+	id := fmt.Sprint("m", w.stanzas)
+	st, err := ParseStanza(id, fmt.Appendf(nil, `<message type="groupchat" id=%q `+
+		`from="ball@rooms.example.net/romeo"><body>Jule!</body>%s</message>`, id, more))
+	require.NoError(w.t, err)
+	st.Info = &ChatInfo{Nick: "Jule"}
+	w.each(func(account string) Event { return RoomMessage{Account: account, Stanza: st} })
+	return id
+}
+
+func (w *countsWorld) write() { w.lastText = w.send(`<body>Hi</body>`) }
+
+// badge sends a message, and returns the unread count of its only alert.
+func (w *countsWorld) badge() int {
+	w.write()
+	pass(time.Hour)
+	alerts := w.phones.Take()
+	require.Len(w.t, alerts, 1)
+	return alerts[0].Unread
+}
+
+// observe returns what the phones have got since its last call, and what an
+// operator sees of one user. The sum of the unread counts is a separate result.
+func (w *countsWorld) observe() (seen string, unread int) {
+	var lines []string
+	for _, n := range w.phones.Take() {
+		unread += n.Unread
+		if !w.serviceIsDown.Load() { // the times of retries are random
+			lines = append(lines, fmt.Sprint(n.Account, n.Key, n.Class, n.Count, n.CallEnd))
+		}
+	}
+	slices.Sort(lines)
+	st, err := w.Inspect(w.t.Context(), w.users[0])
+	lines = append(lines, fmt.Sprint("Inspect: ", err, st.Deferred))
+	for _, r := range st.Registrations {
+		lines = append(lines, fmt.Sprint(r.Key, r.Waiting))
+	}
+	return strings.Join(lines, "\n"), unread
+}
+
+const correction = `<replace xmlns="urn:xmpp:message-correct:0" id=%q/>`
+
+// countsSteps contains the steps of the random stories. No step would let a
+// message alert a second time; see TestCountedMessageAlertsOnce.
+var countsSteps = []struct {
+	name string
+	do   func(w *countsWorld)
+}{
+	{"text", (*countsWorld).write},
+	{"text", (*countsWorld).write},
+	{"typo", func(w *countsWorld) { w.send(`<body>Ho</body>`+correction, w.lastText) }},
+	{"retraction", func(w *countsWorld) {
+		w.send(`<retract xmlns="urn:xmpp:message-retract:1" id=%q/>`, w.lastText)
+	}},
+	{"receipt", func(w *countsWorld) { w.send(`<received xmlns="urn:xmpp:receipts" id="x"/>`) }},
+	{"mention", func(w *countsWorld) { w.say("") }},
+	{"call", func(w *countsWorld) {
+		w.lastCall = fmt.Sprint("c", w.stanzas)
+		w.send(`<propose xmlns="urn:xmpp:jingle-message:0" id=%q/>`, w.lastCall)
+	}},
+	{"hang-up", func(w *countsWorld) {
+		w.send(`<retract xmlns="urn:xmpp:jingle-message:0" id=%q/>`, w.lastCall)
+	}},
+	{"read", func(w *countsWorld) {
+		w.each(func(a string) Event { return Displayed{Account: a, Chat: "romeo@example.net"} })
+	}},
+	{"ping", func(w *countsWorld) { w.each(func(a string) Event { return Ping{Account: a} }) }},
+	{"laptop on or off", func(w *countsWorld) {
+		if w.laptopIsOn {
+			w.close("laptop")
+		} else {
+			w.open("laptop")
+		}
+		w.laptopIsOn = !w.laptopIsOn
+	}},
+	{"add a tablet", func(w *countsWorld) { w.add(Key{Service: phone.Service, Node: "tablet"}) }},
+	{"delete the phone", func(w *countsWorld) { w.remove(phone) }},
+	{"erase the account", func(w *countsWorld) { w.remove(Key{}) }},
+	{"Store down or up", func(w *countsWorld) { w.storeIsDown.Store(!w.storeIsDown.Load()) }},
+	{"service down or up", func(w *countsWorld) { w.serviceIsDown.Store(!w.serviceIsDown.Load()) }},
+}
+
+// playCounts plays the story of a seed. It returns its steps, what was observed
+// after each, and the sum of the unread counts. The story ends within three days.
+func playCounts(t *testing.T, seed int, hadSession bool) (steps, seen []string, unread int) {
+	// No sum of these pauses is close to the time at which an account leaves.
+	pauses := []time.Duration{4 * time.Minute, 32 * time.Minute, 3 * time.Hour}
+	synctest.Test(t, func(t *testing.T) {
+		r := rand.New(rand.NewPCG(uint64(seed), 0))
+		accounts := 1
+		if seed%25 == 0 {
+			accounts = 140
+		}
+		w := newCountsWorld(t, seed%len(countsSetups), accounts, hadSession)
+		for range 16 {
+			step := countsSteps[r.IntN(len(countsSteps))]
+			pause := pauses[r.IntN(len(pauses))]
+			step.do(w)
+			if w.storeIsDown.Load() || w.serviceIsDown.Load() { // retries cost time
+				pause = pauses[0]
+			}
+			pass(pause)
+			text, n := w.observe()
+			steps = append(steps, fmt.Sprint(step.name, ", ", pause))
+			seen = append(seen, text)
+			unread += n
+		}
+	})
+	return steps, seen, unread
+}
+
+func TestCountsChangeOnlyTheBadge(t *testing.T) {
+	seeds := 150
+	if os.Getenv("PUSH_TEST_FULL") == "1" {
+		seeds = 2000
+	}
+	var kept, notKept int
+	for seed := range seeds {
+		steps, want, low := playCounts(t, seed, false)
+		_, got, high := playCounts(t, seed, true)
+		for i := range steps {
+			if !assert.Equal(t, want[i], got[i], "seed %d: %q", seed, steps[:i+1]) {
+				break
+			}
+		}
+		notKept += low
+		kept += high
+	}
+	assert.Greater(t, kept, notKept, "the sums of all badges")
+}
+
+func TestCountsOutlastTheAccount(t *testing.T) {
+	for name, c := range map[string]struct {
+		step func(w *countsWorld)
+		want int
+	}{
+		"nothing happens":   {func(*countsWorld) {}, 3},
+		"the laptop is on":  {func(w *countsWorld) { w.open("laptop") }, 3},
+		"the laptop was on": {func(w *countsWorld) { w.visit("laptop") }, 1},
+		"the phone was on":  {func(w *countsWorld) { w.visit("phone") }, 1},
+		"the phone is on": {func(w *countsWorld) {
+			w.open("phone")
+			w.write()
+			w.close("phone")
+		}, 1},
+		"three days pass": {func(*countsWorld) { pass(72 * time.Hour) }, 1},
+		"one message is read": {func(w *countsWorld) {
+			handle(w.t, w.Engine, Displayed{Account: w.users[0], Chat: "romeo@example.net", UpTo: "m1"})
+		}, 2},
+		"the account is new": {func(w *countsWorld) {
+			handle(w.t, w.Engine, AccountRemoved{Account: w.users[0]})
+			w.add(phone)
+		}, 1},
+	} {
+		for setup := range countsSetups {
+			synctest.Test(t, func(t *testing.T) {
+				w := newCountsWorld(t, setup, 1, true)
+				require.Equal(t, 1, w.badge())
+				require.Equal(t, 2, w.badge())
+				c.step(w)
+				pass(time.Hour)
+				st, err := w.Inspect(t.Context(), w.users[0])
+				require.NoError(t, err)
+				assert.Equal(t, c.want-1, st.Registrations[0].Unread, name)
+				assert.Equal(t, c.want, w.badge(), name)
+			})
+		}
+	}
+}
+
+func TestCountsExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCountsWorld(t, 0, 1, true)
+		w.badge()
+		assert.Equal(t, 1, parts(w.Engine)["counts"])
+		pass(72 * time.Hour)
+		assert.Empty(t, parts(w.Engine))
+	})
+}
+
+// An account without counts has forgotten these messages, and alerts again.
+func TestCountedMessageAlertsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCountsWorld(t, 0, 1, true)
+		line := w.say("")
+		w.write()
+		pass(time.Hour)
+		require.NotEmpty(t, w.phones.Take())
+		handle(t, w.Engine, Offline{Account: w.users[0], Stanza: message(w.lastText)})
+		w.say(fmt.Sprintf(correction, line))
+		pass(time.Hour)
+		assert.Equal(t, 3, w.badge())
+	})
+}
+
+// The phone logs in, but its connection ends before it has got the message.
+func TestCountedMessageAlertsAgainAfterAFailedLogin(t *testing.T) {
+	for _, isRead := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newCountsWorld(t, 0, 1, true)
+			require.Equal(t, 1, w.badge())
+			w.open("phone")
+			if isRead {
+				w.observe() // reads the registrations
+			}
+			w.close("phone")
+			handle(t, w.Engine, Offline{Account: w.users[0], Stanza: message(w.lastText)})
+			pass(time.Minute)
+			assert.Len(t, w.phones.Take(), 1)
+		})
+	}
+}
