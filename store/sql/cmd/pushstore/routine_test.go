@@ -64,7 +64,8 @@ const (
 // commonRoutines are for each database.
 var commonRoutines = []routine{
 	{name: "a row is deleted and put back", steps: []string{
-		"sql 'CREATE TABLE saved AS SELECT * FROM push_registrations; DELETE FROM push_registrations'",
+		`sql 'CREATE TABLE saved AS SELECT * FROM push_registrations'
+		sql 'DELETE FROM push_registrations'`,
 		"sql 'INSERT INTO push_registrations SELECT * FROM saved'",
 	}},
 	{name: "the table has another name for a time", steps: []string{`
@@ -159,8 +160,10 @@ var postgresRoutines = []routine{
 	{name: "the schema is renamed", breaksLog: true, steps: []string{
 		"sql 'ALTER SCHEMA push RENAME TO moved'; give romeo",
 	}},
-	{name: "the schema has another name for a time", steps: []string{
-		"sql 'ALTER SCHEMA push RENAME TO moved'; give romeo; sql 'ALTER SCHEMA moved RENAME TO push'",
+	{name: "the schema has another name for a time", steps: []string{`
+		sql 'ALTER SCHEMA push RENAME TO moved'
+		give romeo
+		sql 'ALTER SCHEMA moved RENAME TO push'`,
 	}},
 	{name: "all tables are moved", breaksLog: true, steps: []string{`
 		sql 'CREATE SCHEMA moved AUTHORIZATION xmpp'
@@ -365,7 +368,8 @@ func (d *deployment) do(t *testing.T, step string) {
 		d.recoveries <- struct{}{}
 		require.NoError(t, <-d.recovered)
 		// Other programs work on, so the numbers of transactions do not go back.
-		d.do(t, `sql 'DO $$ BEGIN FOR i IN 1..99 LOOP PERFORM txid_current(); COMMIT; END LOOP; END $$'`)
+		d.do(t, `sql 'DO $$ BEGIN
+			FOR i IN 1..99 LOOP PERFORM txid_current(); COMMIT; END LOOP; END $$'`)
 	default:
 		d.operator.shell(shellFunctions + step)
 	}
@@ -406,7 +410,8 @@ func (d *deployment) startServer(t *testing.T) {
 	d.store = d.open(t, &sqlstore.Options{KeepSchema: d.keepSchema, Owner: "a", CacheFor: time.Hour})
 	var err error
 	d.engine, err = push.New(push.Config{
-		Host: "example.com", Store: d.store, Publisher: &d.phones, Policy: push.Policy{MinInterval: -1},
+		Host: "example.com", Store: d.store, Publisher: &d.phones,
+		Policy: push.Policy{MinInterval: -1},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, d.engine.Close(context.Background())) })
@@ -493,10 +498,12 @@ func (d *deployment) assertMigrateIsNeedless(t *testing.T) {
 	_, cursor, err := d.store.Changes(t.Context(), "")
 	require.NoError(t, err)
 	if d.postgres == nil {
-		d.do(t, "sqlite3 -bail push.db 'BEGIN IMMEDIATE' '.shell pushstore migrate && touch ok'; rm ok")
+		d.do(t, `sqlite3 -bail push.db 'BEGIN IMMEDIATE' '.shell pushstore migrate && touch ok'
+			test -f ok`)
 	} else {
-		d.do(t, `psql -Xq -c BEGIN -c 'LOCK push_registrations, push_changes, push_schema IN EXCLUSIVE MODE' \
-			-c '\! pushstore migrate && touch ok'; rm ok`)
+		d.do(t, `lock='LOCK push_registrations, push_changes, push_schema IN EXCLUSIVE MODE'
+			psql -Xq -c BEGIN -c "$lock" -c '\! pushstore migrate && touch ok'
+			test -f ok`)
 	}
 	entries, _, err := d.store.Changes(t.Context(), cursor)
 	require.NoError(t, err)
