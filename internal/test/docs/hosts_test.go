@@ -27,6 +27,14 @@ func firstCalls(t *testing.T) (calls []string) {
 	return calls
 }
 
+// TestSectionsOfFindings checks the sections to which Strict and Integration
+// link. TestSkippedDuties checks that a section has the step of its finding.
+func TestSectionsOfFindings(t *testing.T) {
+	for _, m := range findAll(t, "../internal/guide/guide.go", `Section += "(.*)"`) {
+		assert.Contains(t, anchors("hosts.md"), m[1])
+	}
+}
+
 // TestFirstCalls makes exactly the calls that a reader finds first. They must
 // ring a phone that has logged out, whether the server has an archive or not.
 func TestFirstCalls(t *testing.T) {

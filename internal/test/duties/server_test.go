@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -32,6 +33,7 @@ type server struct {
 	skipped  duty
 	host     *pushhost.Host
 	toRemote func(stanza []byte)
+	isSlow   atomic.Bool // set if the next publish is to be late
 
 	mu       sync.Mutex // guards the fields below, and those of the sessions
 	sessions []*session
@@ -256,11 +258,15 @@ func (s *server) handleIQ(x *session, iq *element.Element) {
 		}
 	case iq.Find("publish").Get("node") == "urn:xmpp:bookmarks:1":
 		chat := iq.Find("item").Get("id")
-		s.settings[[2]string{x.account(), chat}], _ = wishes.ParseChatSettings(xmlOf(iq))
+		if s.does(respectMutes) {
+			s.settings[[2]string{x.account(), chat}], _ = wishes.ParseChatSettings(xmlOf(iq))
+		} else {
+			s.isSlow.Store(true)
+		}
 		if s.does(raiseChatChanged) {
 			s.host.Raise(push.ChatChanged{Account: x.account(), Chat: chat})
 		}
-		s.send(x, element.Result(iq))
+		s.send(x, element.Result(iq, iq.First()))
 	default:
 		s.send(x, element.Refusal(iq, "cancel", "service-unavailable"))
 	}
@@ -408,9 +414,11 @@ func (s *server) send(x *session, e *element.Element) {
 
 // enqueue adds a stanza to the queue, and writes it if the client is connected.
 func (s *server) enqueue(x *session, e *element.Element) {
+	isRare := e.Get("type") == "unsubscribed" || e.Find("pubsub") != nil
 	switch {
 	case x.conn == nil && !s.does(passWhileAsleep):
 	case e.Name.Local == "presence" && !s.does(passPresenceToClient):
+	case isRare && !s.does(passRareStanzas):
 	default:
 		x.push.ToClient(xmlOf(e))
 	}
