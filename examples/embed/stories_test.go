@@ -29,6 +29,7 @@ var juliet = "juliet@" + domain
 type story struct {
 	*testing.T
 	*server
+	users     map[string]string // if not nil, the next server is public
 	publishes atomic.Int32
 }
 
@@ -42,7 +43,7 @@ func play(t *testing.T, f func(*testing.T, *story)) {
 }
 
 func (s *story) startIn(dir string) {
-	next := &server{dir: dir}
+	next := &server{dir: dir, options: xmpp.Options{Users: s.users}}
 	next.toRemote = func(_ string, stanza []byte) {
 		if iq := xmpp.Parse(stanza); iq.From == domain {
 			s.publishes.Add(1)
@@ -289,6 +290,31 @@ func TestCrashRestoresNoOldQueue(t *testing.T) {
 		assert.Zero(t, s.rings(), "she has read the message")
 		s.romeoWrites("two")
 		assert.Equal(t, 1, s.rings(), "her account and her device remain")
+	})
+}
+
+// The crash comes before the server has ever saved its data at a stop.
+func TestListedAccountSurvivesCrash(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		s.users = map[string]string{juliet: "secret", "romeo@" + domain: "secret"}
+		s.restart()
+		s.phone().Close()
+		crashed := t.TempDir()
+		require.NoError(t, os.CopyFS(crashed, os.DirFS(s.dir)))
+		require.NoError(t, s.stop())
+		s.startIn(crashed)
+		s.romeoWrites("one")
+		assert.Equal(t, 1, s.rings())
+	})
+}
+
+func TestUnlistedAccountCannotLogIn(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		s.connect("tybalt", "laptop").Close()
+		s.users = map[string]string{juliet: "secret"}
+		s.restart()
+		_, err := logIn(s.dial(), "tybalt", "secret", "laptop")
+		assert.Error(t, err)
 	})
 }
 

@@ -36,13 +36,13 @@ func (a *Admin) Authorize(r *http.Request) (name string, ok bool) {
 
 // Serve serves pages to the operator, in the background. It listens only on
 // this machine, because it has no TLS. A port of zero chooses a free one.
-func (a *Admin) Serve(port int, title string, pages http.Handler) error {
+func (a *Admin) Serve(port int, pages http.Handler) error {
 	listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 	if err != nil {
 		return err
 	}
-	log.Printf("%s is at http://%v/; log in as admin, with the password in %s",
-		title, listener.Addr(), a.file)
+	log.Printf("the inspector is at http://%v/; log in as admin, with the password in %s",
+		listener.Addr(), a.file)
 	guarded := func(w http.ResponseWriter, r *http.Request) {
 		if _, ok := a.Authorize(r); !ok {
 			// A browser asks for a password only after this challenge.
