@@ -93,3 +93,17 @@ func TestDeletionCountsDuringARead(t *testing.T) {
 		assert.Zero(w.t, w.rings(juliet))
 	})
 }
+
+// No event comes between the deletion and the operator's look at the account.
+func TestDeletionCountsInInspect(t *testing.T) {
+	withFeed(t, KeepLate, func(t *testing.T, w *feedWorld) {
+		keep(t, w.store, juliet, phone)
+		w.logIn(juliet)
+		require.Equal(t, 1, w.rings(juliet))
+		w.erase(juliet)
+		pass(3 * time.Second)
+		st, err := w.Inspect(t.Context(), juliet)
+		require.NoError(t, err)
+		assert.Empty(t, st.Registrations)
+	})
+}
