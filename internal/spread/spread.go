@@ -9,6 +9,7 @@ package spread
 
 import (
 	"net/http"
+	"net/http/httptrace"
 	"slices"
 	"sync"
 )
@@ -18,10 +19,12 @@ const (
 	// takes at a time. It is enough for a usual crowd and the calls beside it.
 	// They thus need only one connection, if the server allows that.
 	firstRequests = 512 + 64
+	// fewStreams replaces firstRequests if the server allows fewer. RFC 9113
+	// §6.5.2 recommends at least this many for a connection.
+	fewStreams = 100
 	// copies is the number of transports that share the further requests. Of
-	// 4,096 requests, each gets fewer than the 100 that RFC 9113 §6.5.2
-	// recommends for a connection. They share evenly, so that their handshakes
-	// overlap, and are over before the load doubles again.
+	// 4,096 requests, each gets fewer than fewStreams. They share evenly, so
+	// that their handshakes overlap, and are over before the load grows again.
 	copies = 48
 	// copyDials limits the dials of a copy for one host. It needs only one, but
 	// that may hang.
@@ -43,6 +46,7 @@ type host struct {
 	requests [1 + copies]int // by transport
 	total    int
 	isHTTP2  bool // its latest response was of HTTP/2
+	isNarrow bool // the first transport has needed a further connection
 }
 
 // New returns a Transport that uses first.
@@ -52,13 +56,18 @@ func New(first *http.Transport) *Transport {
 
 // RoundTrip implements http.RoundTripper.
 func (t *Transport) RoundTrip(r *http.Request) (response *http.Response, err error) {
-	transport, number := t.begin(r.URL.Host)
+	transport, number, trace := t.begin(r.URL.Host)
 	defer func() { t.end(r.URL.Host, number, response) }()
+	if trace != nil {
+		r = r.WithContext(httptrace.WithClientTrace(r.Context(), trace))
+	}
 	return transport.RoundTrip(r)
 }
 
 // begin counts a request to a host, and returns its transport with its number.
-func (t *Transport) begin(name string) (*http.Transport, int) {
+// If the request can show that the host is narrow, begin also returns a trace
+// for it.
+func (t *Transport) begin(name string) (*http.Transport, int, *httptrace.ClientTrace) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h := t.hosts[name]
@@ -74,12 +83,24 @@ func (t *Transport) begin(name string) (*http.Transport, int) {
 	}
 	h.requests[number]++
 	h.total++
-	return t.transports[number], number
+	var trace *httptrace.ClientTrace
+	if number == 0 && h.isHTTP2 && h.requests[0] > fewStreams {
+		trace = &httptrace.ClientTrace{TLSHandshakeStart: func() {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			h.isNarrow = true
+		}}
+	}
+	return t.transports[number], number, trace
 }
 
 // choose returns the number of the transport for the next request.
 func (h *host) choose() int {
-	if !h.isHTTP2 || h.requests[0] < firstRequests {
+	limit := firstRequests
+	if h.isNarrow {
+		limit = fewStreams
+	}
+	if !h.isHTTP2 || h.requests[0] < limit {
 		return 0
 	}
 	ofCopies := h.requests[1:]
