@@ -170,7 +170,8 @@ func TestArrivingCrowd(t *testing.T) {
 // TestCrowdAtWeakService checks how long the service's queue gets, because a
 // call waits behind it.
 func TestCrowdAtWeakService(t *testing.T) {
-	for capacity, limit := range map[int]time.Duration{100: 800 * ms, 500: 800 * ms, 1000: 400 * ms} {
+	limits := map[int]time.Duration{100: 800 * ms, 500: 800 * ms, 1000: 400 * ms}
+	for capacity, limit := range limits {
 		b := newBench(200 * ms)
 		b.capacity = capacity
 		b.crowd(20_000)
