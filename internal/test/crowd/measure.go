@@ -2,7 +2,6 @@ package crowd
 
 import (
 	"flag"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,6 +21,8 @@ var (
 	trips = flag.String("crowd.trips", "200ms", "the round trips, separated by commas")
 	loads = flag.String("crowd.streams", "",
 		"the messages a second and the round trip of each stream, separated by commas")
+	// StreamSeconds is how long a Stream lasts.
+	StreamSeconds = flag.Int("crowd.seconds", 21, "the length of each stream, a multiple of 3")
 )
 
 // A Setup returns a server whose push service has the given round trip, and
@@ -36,27 +37,41 @@ type Setup func(t *testing.T, p *Phones, trip time.Duration) *pushhost.Host
 func Measure(t *testing.T, setup Setup, enable func(int) string, limit func(int) time.Duration) {
 	testenv.Long(t)
 	testenv.Slow(t)
+	for _, c := range Crowds(t) {
+		n := c.Phones
+		var got Tally
+		synctest.Test(t, func(t *testing.T) {
+			p := new(Phones)
+			p.Start(t, setup(t, p, c.Trip), n+1, enable)
+			p.Write(n, "chat", "romeo@example.net/a", "<body>Hi</body>")
+			time.Sleep(5 * time.Second)
+			began := p.Announce(n)
+			time.Sleep(2 * limit(n))
+			got = p.Tally(n, began)
+		})
+		t.Logf("%+v: the last rings after %v", c, got.Last.Round(10*time.Millisecond))
+		assert.Equal(t, Tally{Last: min(got.Last, limit(n))}, got, "%+v", c)
+	}
+}
+
+// A Crowd is one message to many phones.
+type Crowd struct {
+	Phones int
+	Trip   time.Duration
+}
+
+// Crowds returns a Crowd for each size and round trip of the flags.
+func Crowds(t *testing.T) (list []Crowd) {
 	for size := range strings.SplitSeq(*sizes, ",") {
 		n, err := strconv.Atoi(size)
 		require.NoError(t, err)
 		for text := range strings.SplitSeq(*trips, ",") {
 			trip, err := time.ParseDuration(text)
 			require.NoError(t, err)
-			var got Tally
-			synctest.Test(t, func(t *testing.T) {
-				p := new(Phones)
-				p.Start(t, setup(t, p, trip), n+1, enable)
-				p.Write(n, "chat", "romeo@example.net/a", "<body>Hi</body>")
-				time.Sleep(5 * time.Second)
-				began := p.Announce(n)
-				time.Sleep(2 * limit(n))
-				got = p.Tally(n, began)
-			})
-			name := fmt.Sprintf("%d phones, round trip %v", n, trip)
-			t.Logf("%s: the last rings after %v", name, got.Last.Round(10*time.Millisecond))
-			assert.Equal(t, Tally{Last: min(got.Last, limit(n))}, got, name)
+			list = append(list, Crowd{n, trip})
 		}
 	}
+	return list
 }
 
 // A Stream is a steady load.
@@ -65,12 +80,9 @@ type Stream struct {
 	Trip      time.Duration
 }
 
-// A stream lasts for StreamSeconds. The messages of its last second wait at
-// most MaxWait for their slots.
-const (
-	StreamSeconds = 21
-	MaxWait       = 500 * time.Millisecond
-)
+// MaxWait is how long the messages of a Stream's last second may wait for their
+// slots.
+const MaxWait = 500 * time.Millisecond
 
 // These streams are for the gate, and take little processor time.
 var (
@@ -105,7 +117,7 @@ func MeasureStreams(t *testing.T, setup Setup, enable func(int) string, usual St
 	testenv.Slow(t)
 	for _, s := range Streams(t, usual) {
 		synctest.Test(t, func(t *testing.T) {
-			n := s.PerSecond * StreamSeconds
+			n := s.PerSecond * *StreamSeconds
 			p := new(Phones)
 			p.Start(t, setup(t, p, s.Trip), n, enable)
 			sent := p.Stream(0, n, s.PerSecond)

@@ -54,6 +54,7 @@ func TestCrowdTimes(t *testing.T) {
 func TestStreamTimes(t *testing.T) {
 	t.Run("Router", func(t *testing.T) { MeasureStreams(t, viaRouter, Enable, Wide) })
 	t.Run("mellium", func(t *testing.T) { MeasureStreams(t, viaMellium, Enable, Narrow) })
+	t.Run("ownapp", func(t *testing.T) { MeasureStreams(t, streams(1000).ownApp, Enable, Narrow) })
 	few := streams(100)
 	t.Run("webpush100", func(t *testing.T) { MeasureStreams(t, few.webPush, enableWebPush, Narrow) })
 	t.Run("ownapp100", func(t *testing.T) { MeasureStreams(t, few.ownApp, Enable, Narrow) })
