@@ -112,7 +112,7 @@ func Prosody(component, secret, password, settings string, users ...string) (*Se
 }
 
 // ejabberdConfig is a format. Its arguments are the ports for clients and
-// components, and a component's domain and secret.
+// components, a component's domain and secret, and further modules.
 const ejabberdConfig = `
 hosts: [localhost]
 loglevel: error
@@ -124,12 +124,12 @@ modules:
   mod_carboncopy: {}
   mod_client_state: {}
   mod_disco: {}
-  mod_mam: {default: always}
   mod_offline: {}
   mod_ping: {}
   mod_push: {}
   mod_roster: {}
   mod_stream_mgmt: {}
+  %s
 `
 
 // ejabberdSetup is Erlang code that creates the accounts with a password.
@@ -138,8 +138,9 @@ const ejabberdSetup = `
 [ok = ejabberd_auth:try_register(N, <<"localhost">>, <<%q>>) || N <- Names],
 file:write_file("ready", <<>>).`
 
-// Ejabberd starts ejabberd with mod_push.
-func Ejabberd(component, secret, password string, users ...string) (*Server, error) {
+// Ejabberd starts ejabberd with mod_push. module is a line that is added to its
+// modules.
+func Ejabberd(component, secret, password, module string, users ...string) (*Server, error) {
 	return launch(func(s *Server) (*daemon.Process, error) {
 		var accounts []byte
 		for _, u := range users {
@@ -149,7 +150,7 @@ func Ejabberd(component, secret, password string, users ...string) (*Server, err
 			return nil, err
 		}
 		config := fmt.Sprintf(ejabberdConfig,
-			port(s.Clients), port(s.Components), component, secret)
+			port(s.Clients), port(s.Components), component, secret, module)
 		flags := []string{"+K", "true", "-eval", fmt.Sprintf(ejabberdSetup, password)}
 		p, err := daemon.Ejabberd(s.dir, config, flags, s.Clients, s.Components)
 		if err != nil {
