@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"context"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/hostcall"
 )
 
 // This file tests which devices "Enable again" changes, and its notices.
@@ -79,6 +81,29 @@ func TestEnableAgainRefusesOutdatedForm(t *testing.T) {
 		assert.Equal(s.t, http.StatusConflict, s.post("revive", form).Code)
 		assert.Len(s.t, s.disabled(juliet), 2)
 	})
+}
+
+// The Store cannot decode the row of Juliet's other device.
+func TestEnableAgainBesideUnreadableDevice(t *testing.T) {
+	onStage(t, push.Config{Store: partlyReadable{push.NewMemoryStore()}}, func(s *stage) {
+		s.lose(appServer, "phone", errLost)
+		time.Sleep(aDay) // the account leaves memory
+		s.shows(userPage, "cannot be read")
+		s.press(s.get(userPage).Body.String(), "revive")
+		assert.Empty(s.t, s.disabled(juliet))
+	})
+}
+
+// partlyReadable answers as store/sql does if each account has a further,
+// corrupt row. It reports that row unless another device works.
+type partlyReadable struct{ *push.MemoryStore }
+
+func (s partlyReadable) List(ctx context.Context, account string) ([]push.Registration, error) {
+	rs, err := s.MemoryStore.List(ctx, account)
+	if len(rs) == 1 && !rs[0].Health.Disabled.IsZero() {
+		hostcall.ReportUnreadable(ctx, hostcall.ErrUnreadable)
+	}
+	return rs, err
 }
 
 func TestEnabledAgainEndsWithNextRefusal(t *testing.T) {
