@@ -10,7 +10,7 @@ import (
 	"github.com/xmpp-push/push/pushhttp"
 )
 
-// This file checks that the browser can return to the result of a search.
+// This file checks that the browser can return to the result of a form.
 
 // navigate runs a statement that leaves the page, and waits for the next page.
 // The browser may have kept that page, with its variables.
@@ -60,4 +60,24 @@ func TestBackAndReloadAfterSearch(t *testing.T) {
 			assert.Contains(t, s.text(), search.want, "reload of %s", search.text)
 		}
 	}
+}
+
+// The device is removed while the operator reads the page.
+func TestBackAndReloadAfterRefusal(t *testing.T) {
+	s := watch(t)
+	s.raise(enable(juliet, tablet))
+	refuse := func() {
+		s.raise(enable(juliet, phone))
+		s.load("account?jid=" + juliet)
+		s.raise(disable(juliet, phone))
+		s.follow(card(phone) + "[action=ping] button")
+		s.see("no longer has this device")
+	}
+	refuse()
+	s.follow(`nav a[href=waiting]`)
+	s.navigate(`history.back()`)
+	assert.Contains(t, s.text(), juliet)
+	refuse()
+	s.navigate(`location.reload()`)
+	assert.Contains(t, s.text(), "Connections")
 }
