@@ -108,7 +108,7 @@ func writeStoredShelves(t *testing.T, to string) {
 
 		handover.NewCourier(d.open(t, nil), relay.New()).Carry(waitingProcess, waitingReply)
 		require.Eventually(t, func() bool {
-			const query = "SELECT count(*) FROM push_kept WHERE owner LIKE '% " + waitingProcess + "'"
+			const query = "SELECT count(*) FROM push_kept WHERE owner LIKE ' replies %'"
 			var n int
 			err := db.QueryRow(query).Scan(&n)
 			return err == nil && n == 1

@@ -15,7 +15,8 @@ import (
 // the badge of a phone that has logged out.
 
 // afterLogout runs a test in virtual time, with a Store that has no Feed. The
-// function badges raises a message, and returns the badge of each node that rings.
+// function badges raises a message, and returns the badge of each node that
+// rings.
 func afterLogout(t *testing.T,
 	test func(t *testing.T, s Store, badges func(id string) map[string]int)) {
 	synctest.Test(t, func(t *testing.T) {

@@ -40,7 +40,9 @@ func withWrappedFeed(t *testing.T, wrap func(*double.FeedStore) Store, test func
 	synctest.Test(t, func(t *testing.T) {
 		w := &feedWorld{t: t, store: double.NewFeedStore(nil)}
 		keep(t, w.store, juliet, phone)
-		w.Engine = newEngine(t, Config{Publisher: &w.phones, Store: wrap(w.store), Policy: undelayed})
+		w.Engine = newEngine(t, Config{
+			Publisher: &w.phones, Store: wrap(w.store), Policy: undelayed,
+		})
 		defer closeWithin(t, w.Engine, time.Minute)
 		test(w)
 	})

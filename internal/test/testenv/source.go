@@ -53,7 +53,8 @@ func Source(tb testing.TB, commit string) string {
 	defer os.RemoveAll(partial)
 	const extract = `git -C "$3" archive -o "$1" "$0" && tar -x -f "$1" -C "$2"`
 	archive := filepath.Join(tb.TempDir(), "source.tar")
-	out, err := exec.Command("sh", "-c", extract, commit, archive, partial, Root(tb)).CombinedOutput()
+	cmd := exec.Command("sh", "-c", extract, commit, archive, partial, Root(tb))
+	out, err := cmd.CombinedOutput()
 	require.NoError(tb, err, "%s", out)
 	if err := os.Rename(partial, dir); !errors.Is(err, fs.ErrExist) { // another run can be quicker
 		require.NoError(tb, err)

@@ -29,7 +29,7 @@ import (
 
 const (
 	service = "push.localhost"
-	// countsAfter is the time in which a server must notice a change (push.Feed).
+	// countsAfter is the time in which push.Feed promises that a change counts.
 	countsAfter = 3 * time.Second
 )
 
@@ -95,7 +95,7 @@ func overlap(t *testing.T, database string, firstVersion, secondVersion version)
 	}
 	time.Sleep(countsAfter)
 	for _, v := range []*server{first, second} {
-		// If Juliet's phone rings again, the reply to its first publish has arrived.
+		// Juliet's phone rings again only after the first reply has arrived.
 		for range 2 {
 			v.write(juliet)
 			s.await(juliet)
@@ -156,7 +156,8 @@ func (s *site) takeRings() (rings []string) {
 func (s *site) await(nodes ...string) {
 	s.Helper()
 	var rings []string
-	for end := time.Now().Add(25 * time.Second); len(rings) < len(nodes) && time.Now().Before(end); {
+	end := time.Now().Add(25 * time.Second)
+	for len(rings) < len(nodes) && time.Now().Before(end) {
 		time.Sleep(10 * time.Millisecond)
 		rings = append(rings, s.takeRings()...)
 	}
