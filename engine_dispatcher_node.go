@@ -146,7 +146,7 @@ func (d *nodeDispatcher) Wait(ctx context.Context, account string) {
 // NoteSlip is like clusterDoor.Slip, but also logs each kind of mistake once.
 func (d *nodeDispatcher) NoteSlip(ev Event, account string) string {
 	decision := Decision{Account: account, Reason: ReasonNoRegistration}
-	decision.Detail = slipOf(ev, &decision)
+	decision.Detail = slipOf(ev, &decision).String()
 	d.logSlip(&decision)
 	return decision.Detail
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/detail"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 
@@ -158,7 +159,7 @@ func TestSlowHookIsNoWaitForDatabase(t *testing.T) {
 // A host's own Reviver, or an older node, compares the whole cause.
 func TestReviveOffersWholeCause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const cause = "forbidden" + backMark
+		const cause = "forbidden" + detail.DeviceBack
 		store := push.NewMemoryStore()
 		_, err := store.Enable(t.Context(), push.Registration{
 			Account: juliet, Key: phone, Health: push.Health{Disabled: time.Now(), Cause: cause},

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/detail"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -63,9 +63,9 @@ func shownReply(r push.Reply) push.Reply {
 		return r
 	}
 	r.Condition = cmp.Or(missingReplies[r.Failure], noAnswer)
-	if i := strings.Index(r.Detail, addr.WrongSenderText); i >= 0 {
+	if text, found := detail.FindWrongSender(r.Detail); found {
 		r.Condition = strayReply
-		r.Detail = r.Detail[i:]
+		r.Detail = text
 	} else if r.Failure == 0 {
 		// Only an error with a Failure is written for operators. Any other
 		// error of a Publisher can contain anything, such as its password.

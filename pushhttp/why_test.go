@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	parts "github.com/xmpp-push/push/internal/message"
+	"github.com/xmpp-push/push/internal/detail"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -107,7 +107,7 @@ func TestPageSaysWhyUnreadableLineRang(t *testing.T) {
 		line.Content = push.ContentEncrypted
 		s.raise(push.RoomMessage{Account: juliet, Stanza: line})
 		time.Sleep(time.Minute)
-		assert.Contains(t, s.unfolded(), detailText(parts.DetailEncrypted).String())
+		assert.Contains(t, s.unfolded(), detailText(detail.Encrypted.String()).String())
 	})
 }
 

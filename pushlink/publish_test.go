@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/detail"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushtest"
 )
@@ -390,7 +390,7 @@ func TestWrongSender(t *testing.T) {
 				l.Receive(formatIQ("result", from, home, e.id, nil))
 				return nil
 			})
-			assert.ErrorContains(w, publish(l, service), addr.WrongSender(from).Error())
+			assert.ErrorContains(w, publish(l, service), detail.WrongSender(from).Error())
 		})
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/addr"
-	parts "github.com/xmpp-push/push/internal/message"
 	"github.com/xmpp-push/push/internal/words"
 )
 
@@ -150,20 +149,18 @@ type lineCheck struct {
 	joined  []string // report.Joined of the line
 	mayWait bool
 
-	hostVeto vetoFunc             // can be nil
 	sessions []push.SessionStatus // of the account; nil until they are needed
 	waits    bool                 // a device must wait
 }
 
-// decide is like State.decide, and sets facts.Veto.
+// decide is like State.decide, and sets facts.Veto and facts.OtherNode.
 func (c *lineCheck) decide(d *Decided, facts push.Facts, out *Out) {
 	s, a := c.state, c.account
 	facts.Veto = s.vetoFor(d.vetoes)
 	endsCall := c.wait.stanza().Content == push.ContentCallEnd // ringing must stop
 	if slices.ContainsFunc(a.locations, c.isElsewhere) && !endsCall {
 		c.mayWait = c.mayWait && len(a.waits) < maxWaits
-		c.hostVeto = facts.Veto
-		facts.Veto = c.veto
+		facts.OtherNode = c.otherNode
 	}
 	s.decide(a, d, facts, out)
 	if c.waits {
@@ -174,29 +171,24 @@ func (c *lineCheck) decide(d *Decided, facts push.Facts, out *Out) {
 // isElsewhere reports whether a session is on another node than the line.
 func (c *lineCheck) isElsewhere(h location) bool { return h.Origin.Node != c.wait.Origin.Node }
 
-// veto implements push.Facts.Veto.
-func (c *lineCheck) veto(r *push.Registration, st push.Stanza) string {
-	if c.hostVeto != nil {
-		if reason := c.hostVeto(r, st); reason != "" {
-			return reason
-		}
-	}
-	ss := c.sessionElsewhere(r.Key)
+// otherNode implements push.Facts.OtherNode.
+func (c *lineCheck) otherNode(k push.Key) push.Reason {
+	ss := c.sessionElsewhere(k)
 	if ss != nil && slices.Contains(c.joined, ss.ID) {
-		return parts.DetailOwnNode
+		return push.ReasonOtherSession
 	}
 	switch {
 	case !c.mayWait:
-		return ""
+		return push.ReasonNone
 	case c.wait.lacksNick() && slices.ContainsFunc(c.account.locations, c.isInRoomElsewhere):
 	// A sleeping phone that is in no room cannot join one meanwhile.
 	case ss != nil && (!ss.Hibernated || c.account.InRoom(ss.ID)):
 		c.wait.Awaited = append(c.wait.Awaited, ss.ID)
 	default:
-		return ""
+		return push.ReasonNone
 	}
 	c.waits = true
-	return parts.DetailAwaitsNode
+	return push.ReasonAwaitingNode
 }
 
 func (c *lineCheck) isInRoomElsewhere(h location) bool {
