@@ -1,7 +1,6 @@
 package pushhttp
 
 import (
-	"cmp"
 	"strings"
 
 	"github.com/xmpp-push/push"
@@ -34,8 +33,7 @@ const (
 	faultUnsendable
 )
 
-// The pages use these texts in place of the error condition if a publish has no
-// reply. A real condition cannot have spaces.
+// The pages show these texts in place of the error if a publish has no reply.
 const (
 	noAnswer   = "no answer"
 	notReached = "not reached"
@@ -44,125 +42,125 @@ const (
 	strayReply = "wrong sender"
 )
 
-// missingReplies contains the condition for each cause of a missing reply.
-var missingReplies = map[push.Failure]string{
-	push.ErrNotReached: notReached,
-	push.ErrNoWayBack:  noWayBack,
-	push.ErrUnsendable: notSent,
+// missingReplies has the Failure and the text for each fault of a publish that
+// has no reply.
+var missingReplies = map[fault]struct {
+	failure push.Failure
+	text    string
+}{
+	faultSilent:     {0, noAnswer},
+	faultStray:      {0, strayReply},
+	faultUnreached:  {push.ErrNotReached, notReached},
+	faultNoWayBack:  {push.ErrNoWayBack, noWayBack},
+	faultUnsendable: {push.ErrUnsendable, notSent},
+}
+
+// faultOf returns the fault that a reply shows, unless it is a success.
+func faultOf(r push.Reply) fault {
+	switch {
+	case r.Failure == push.ErrNoWayBack:
+		return faultNoWayBack
+	case r.Failure == push.ErrUnsendable:
+		return faultUnsendable
+	// A server on the way sends this error (RFC 6120 §8.3.3.16).
+	case r.Failure == push.ErrNotReached, r.Condition == "remote-server-not-found":
+		return faultUnreached
+	// A server on the way sends this error if it cannot connect (RFC 6120
+	// §8.3.3.17). But some also send it for a request without an answer.
+	case r.Missing, r.Condition == "remote-server-timeout":
+		return faultSilent
+	}
+	return faultRefused
+}
+
+// publishError is the error of a publish, without its text. The zero value
+// stands for no error, or for one that is not known.
+type publishError struct {
+	fault          fault
+	typ, condition string // both are empty if the reply is missing
+}
+
+// isMissing reports whether the publish has had no reply.
+func (e publishError) isMissing() bool {
+	return e.fault != faultRefused && e.condition == ""
+}
+
+// name returns the type and the condition, or says why the reply is missing.
+func (e publishError) name() string {
+	if e.isMissing() {
+		return missingReplies[e.fault].text
+	}
+	return strings.Trim(e.typ+"/"+e.condition, "/")
+}
+
+// reply returns a reply that has the error e.
+func (e publishError) reply() push.Reply {
+	if e.isMissing() {
+		return push.Reply{Missing: true, Failure: missingReplies[e.fault].failure}
+	}
+	return push.Reply{Type: e.typ, Condition: e.condition}
+}
+
+// failure describes a publish that has failed.
+type failure struct {
+	publishError
+	said string // the text of the error, or the Publisher's diagnosis
 }
 
 // maxDetail limits the bytes of an error's text. A Publisher's diagnosis
 // includes advice.
 const maxDetail = 512
 
-// shownReply returns a reply as the pages show it. A missing reply gets a
-// condition.
-func shownReply(r push.Reply) push.Reply {
-	r.Detail = words.Cut(r.Detail, maxDetail)
-	if !r.Missing {
-		return r
-	}
-	r.Condition = cmp.Or(missingReplies[r.Failure], noAnswer)
-	if text, found := detail.FindWrongSender(r.Detail); found {
-		r.Condition = strayReply
-		r.Detail = text
-	} else if r.Failure == 0 {
-		// Only an error with a Failure is written for operators. Any other
-		// error of a Publisher can contain anything, such as its password.
-		r.Detail = ""
-	} else {
-		r.Detail = strings.TrimPrefix(r.Detail, r.Failure.Error()+": ")
-	}
-	return r
-}
-
-// parseReply returns the reply whose error the pages show as text. The text is
-// a condition, with or without a type and a slash before it.
-func parseReply(text string) push.Reply {
-	for failure, condition := range missingReplies {
-		if text == condition {
-			return push.Reply{Missing: true, Failure: failure}
-		}
-	}
-	if text == noAnswer || text == strayReply {
-		return push.Reply{Missing: true}
-	}
-	if typ, condition, ok := strings.Cut(text, "/"); ok {
-		return push.Reply{Type: typ, Condition: condition}
-	}
-	return push.Reply{Condition: text}
-}
-
-// faultOf returns the fault of a publish with the given error condition.
-func faultOf(condition string) fault {
-	switch condition {
-	case noAnswer, "remote-server-timeout":
-		// A server on the way sends this error if it cannot connect (RFC 6120
-		// §8.3.3.17). But some also send it for a request without an answer.
-		return faultSilent
-	case notReached, "remote-server-not-found":
-		// A server on the way sends this error (RFC 6120 §8.3.3.16).
-		return faultUnreached
-	case strayReply:
-		return faultStray
-	case noWayBack:
-		return faultNoWayBack
-	case notSent:
-		return faultUnsendable
-	}
-	return faultRefused
-}
-
-// failure describes a publish that has failed.
-type failure struct {
-	fault fault
-	error string // the type and the condition
-	said  string // the text of the error, or the Publisher's diagnosis
-}
-
-// failureOf describes a result of shownReply that is not a success.
+// failureOf describes a reply. The result is zero for a success.
 func failureOf(r push.Reply) failure {
-	return failure{
-		fault: faultOf(r.Condition),
-		error: strings.Trim(cut(r.Type)+"/"+cut(r.Condition), "/"),
-		said:  r.Detail,
+	f := failure{fault: faultOf(r), typ: cut(r.Type), condition: cut(r.Condition)}
+	said := words.Cut(r.Detail, maxDetail)
+	stray, isStray := detail.FindWrongSender(said)
+	switch {
+	case !r.Missing:
+		f.said = said
+	case isStray:
+		f.fault = faultStray
+		f.said = stray
+	// Only an error with a Failure is written for operators. Any other error of
+	// a Publisher can contain anything, such as its password.
+	case r.Failure != 0:
+		f.said = strings.TrimPrefix(said, r.Failure.Error()+": ")
 	}
+	return f
+}
+
+// publishError returns the error in the line of a publish. A veto of the host
+// takes the place of the condition.
+func (l *line) publishError() publishError {
+	return publishError{l.fault, l.errorType(), l.detail}
 }
 
 // failure describes the line of a publish that has ended. The result is zero if
 // the publish was accepted.
-func (l *line) failure() failure {
-	if l.accepted() {
-		return failure{}
-	}
-	return failure{fault: faultOf(l.detail), error: errorOf(l), said: l.errorText()}
-}
+func (l *line) failure() failure { return failure{l.publishError(), l.errorText} }
 
 // sentence describes the latest failure at a push service.
 func (f failure) sentence() sentence {
-	if f.error == "" { // the failure is older than the history
+	if f.name() == "" { // the failure is older than the history
 		return nil
 	}
 	switch f.fault {
 	case faultSilent:
 		return phrase("The last notification got no answer%v.%v%v",
-			inBrackets(conditionOf(f.error)), quote(f.said),
+			inBrackets(f.condition), quote(f.said),
 			asAdvice("If this server had an error of its own, its log shows it."))
 	case faultStray:
 		return phrase("The last reply came from another address, and was ignored.%v%v",
 			asAdvice("Tell the service’s operator."), quote(f.said))
 	case faultUnreached:
 		return phrase("This server could not reach the service%v.%v",
-			inBrackets(conditionOf(f.error)), quote(f.said))
+			inBrackets(f.condition), quote(f.said))
 	case faultNoWayBack:
 		return phrase("Notifications go out, but the service cannot connect to this server "+
 			"to answer.%v", quote(f.said))
 	case faultUnsendable:
 		return phrase("This server could not send the last notification.%v", quote(f.said))
 	}
-	return phrase("The service’s last error was %v.%v", f.error, quote(f.said))
+	return phrase("The service’s last error was %v.%v", f.name(), quote(f.said))
 }
-
-// conditionOf returns the condition of an error. It returns "" for a missing
-// reply.
-func conditionOf(text string) string { return parseReply(text).Condition }

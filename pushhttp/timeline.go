@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/xmpp-push/push"
@@ -195,7 +194,7 @@ func (a *accountInfo) publishEntry(l *line) entry {
 		Count:  int(l.count),
 		Try:    int(l.try),
 		Done:   l.done,
-		Text:   errorOf(l),
+		Text:   l.publishError().name(),
 		Mood:   l.mood(),
 		Took:   l.took,
 		Retry:  l.retry(),
@@ -247,9 +246,6 @@ var outcomeTexts = map[push.Outcome]string{
 }
 
 func outcomeText(o push.Outcome) string { return cmp.Or(outcomeTexts[o], o.String()) }
-
-// errorOf returns the type and condition of the error that a publish got.
-func errorOf(l *line) string { return strings.Trim(l.errorType()+"/"+l.detail, "/") }
 
 // mood says how the pages mark the line: "good", "wait", "bad", or "" for no
 // mark.
