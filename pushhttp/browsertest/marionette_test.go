@@ -97,7 +97,9 @@ func startFirefox(t *testing.T, program, pushService string) *firefox {
 // read returns the next packet, which has its length and a colon before it.
 func (f *firefox) read() []byte {
 	f.t.Helper()
-	require.NoError(f.t, f.conn.SetReadDeadline(time.Now().Add(patience)))
+	// The first command waits for the end of the start, which can take minutes
+	// on a busy machine. Firefox itself limits a script to patience.
+	require.NoError(f.t, f.conn.SetReadDeadline(time.Now().Add(3*patience)))
 	var length int
 	_, err := fmt.Fscanf(f.replies, "%d:", &length)
 	require.NoError(f.t, err)
