@@ -59,7 +59,12 @@ func TestRestartsWhenReady(t *testing.T) {
 		assert.Equal(t, 3, st.Copies)
 	}
 	l.end(t)
-	assert.Empty(t, strings.Join(f.takeWarnings(), "\n"))
+	// On a slow machine, the enables before the restarts need a second try. A
+	// node sums such failures up only at its stop, with the last one's error.
+	isOfEnables := func(w string) bool {
+		return strings.Contains(w, `"last_error":"`+ErrUndecided.Error())
+	}
+	assert.Empty(t, strings.Join(slices.DeleteFunc(f.takeWarnings(), isOfEnables), "\n"))
 }
 
 // takeWarnings returns the warnings and errors since its last call. It omits
