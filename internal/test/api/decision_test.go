@@ -3,6 +3,7 @@ package api
 import (
 	"encoding"
 	"fmt"
+	"reflect"
 	"regexp"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/detail"
 	"github.com/xmpp-push/push/internal/inside"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -73,14 +75,31 @@ func readBack[T interface {
 	assert.Equal(t, T(7), back, "UnmarshalText returned an error, but changed the value")
 }
 
-// TestVetoIsNoDelay checks that Verdict.Waits ignores the text of a veto.
+// TestVetoIsNoDelay checks that the text of a veto means nothing to the rules
+// or to Verdict.Waits, even if the library has the same words for a cause.
 func TestVetoIsNoDelay(t *testing.T) {
-	var d Decision
-	inside.NewAccount(juliet, nil, registered("n1")).Handle(offline("m1"), Facts{
-		Now: newYear, Veto: func(*Registration, Stanza) string { return "waits, for a moderator" },
-	}, &d)
-	require.Equal(t, ReasonVeto, d.Verdicts[0].Reason)
-	assert.False(t, d.Verdicts[0].Waits())
+	for c := detail.None + 1; c < detail.NumCauses; c++ {
+		var d Decision
+		inside.NewAccount(juliet, nil, registered("n1")).Handle(offline("m1"), Facts{
+			Now: newYear, Veto: func(*Registration, Stanza) string { return c.String() },
+		}, &d)
+		require.Equal(t, ReasonVeto, d.Verdicts[0].Reason, c)
+		assert.False(t, d.Verdicts[0].Waits(), c)
+	}
+}
+
+// TestBuiltVerdicts checks that a Verdict needs only its exported fields. A
+// program can copy them, or compare the Verdict with a literal.
+func TestBuiltVerdicts(t *testing.T) {
+	for f := range reflect.TypeFor[Verdict]().Fields() {
+		assert.True(t, f.IsExported(), f.Name)
+	}
+	d := Decision{Verdicts: []Verdict{
+		{Notify: true, Detail: detail.Grace.String()},
+		{Notify: true, Detail: detail.Repair.String()},
+	}}
+	assert.True(t, d.Verdicts[0].Waits())
+	assert.Equal(t, 1, d.Reached())
 }
 
 // TestVerdictWaits checks that only a delayed notification waits.
