@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/cluster"
 	"github.com/xmpp-push/push/internal/detail"
 	"github.com/xmpp-push/push/wishes"
 )
@@ -93,22 +94,24 @@ func TestPageSaysOnceWhyDeviceRang(t *testing.T) {
 
 // The user wants only mentions, but the server cannot read the line.
 func TestPageSaysWhyUnreadableLineRang(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := startOn(t, nil, failWith(nil))
-		defer s.stop()
-		const room = "ball@rooms.example.net"
-		s.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone,
-			Wishes: &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{
-				{Room: room, Allow: wishes.RoomMentioned, Nick: "Juliet"},
-			}}})
-		line := chat("m1", juliet)
-		line.From = room + "/Tybalt"
-		line.Type = push.MessageGroupchat
-		line.Content = push.ContentEncrypted
-		s.raise(push.RoomMessage{Account: juliet, Stanza: line})
-		time.Sleep(time.Minute)
-		assert.Contains(t, s.unfolded(), detailText(detail.Encrypted.String()).String())
-	})
+	for _, takes := range []time.Duration{0, 11 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startOn(t, nil, slowly(takes))
+			defer s.stop()
+			const room = "ball@rooms.example.net"
+			s.raise(push.PushEnable{Session: push.SessionID{Account: juliet}, Key: phone,
+				Wishes: &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{
+					{Room: room, Allow: wishes.RoomMentioned, Nick: "Juliet"},
+				}}})
+			line := chat("m1", juliet)
+			line.From = room + "/Tybalt"
+			line.Type = push.MessageGroupchat
+			line.Content = push.ContentEncrypted
+			s.raise(push.RoomMessage{Account: juliet, Stanza: line})
+			time.Sleep(time.Minute)
+			assert.Contains(t, s.unfolded(), detailText(detail.Encrypted.String()).String())
+		})
+	}
 }
 
 // A connected client acknowledges a call while the push service takes a second.
@@ -148,7 +151,14 @@ func TestPageOfMessageThatWasLiveOnLostNode(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := startOn(t, nil, failWith(reply))
 				defer s.stop()
-				node := s.with(Config{History: s.History, Cluster: fixedCluster{Node: "b"}})
+				node := s.with(Config{History: s.History, Cluster: fixedCluster{
+					Node: "b",
+					Losses: []cluster.Loss{
+						{Node: "earlier", At: time.Now().Add(-time.Hour)},
+						{Node: "killed", At: time.Now().Add(time.Second)},
+						{Node: "later", At: time.Now().Add(takeover + time.Second)},
+					},
+				}})
 				s.connect()
 				message := push.ArchiveAdded{Account: juliet, Stanza: chat("m1", juliet)}
 				s.raise(message)
@@ -158,17 +168,25 @@ func TestPageOfMessageThatWasLiveOnLostNode(t *testing.T) {
 				text := node.unfolded()
 				assert.Equal(t, 1, strings.Count(text, "may have got it"), text)
 				assert.Equal(t, 1, strings.Count(text, ofLostNode), text)
-				assert.NotContains(t, text, "is not connected")
+				assert.Contains(t, text, "node killed at 00:00:01")
+				assert.NotRegexp(t, "node (earlier|later)|is not connected", text)
 				assert.NotContains(t, s.unfolded(), ofLostNode, "without a cluster")
 			})
 		}
 	}
 }
 
+// The host queues the message for a laptop a moment before it archives it.
 func TestPageOfOrdinaryMessageBlamesNoNode(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {
-		s.login("phone", "token").Close()
-		s.write()
+		laptop := push.SessionID{Account: juliet, ID: "s2"}
+		st := chat("m1", juliet)
+		s.enable(juliet, phone)
+		s.raise(push.SessionOpen{Session: laptop, JID: juliet + "/laptop"},
+			push.HibernationStart{Session: laptop}, push.StanzaQueued{Session: laptop, Stanza: st})
+		time.Sleep(time.Millisecond)
+		s.raise(push.ArchiveAdded{Account: juliet, Stanza: st})
+		time.Sleep(time.Minute)
 		text := s.with(Config{History: s.History, Cluster: fixedCluster{Node: "b"}}).unfolded()
 		assert.Contains(s.t, text, "is not connected")
 		assert.NotContains(s.t, text, ofLostNode)

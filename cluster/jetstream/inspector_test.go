@@ -193,5 +193,5 @@ func TestInspectorAfterLossOfNode(t *testing.T) {
 	require.Len(t, page.Messages, 1)
 	assert.WithinRange(t, page.Messages[0].At, lost.Add(-time.Minute), lost.Add(time.Second))
 	assert.Contains(t, string(b.read("/")), "lost contact with the node a")
-	assert.Contains(t, string(b.read("/story?stanza=m&jid="+account)), "If a node is lost")
+	assert.Contains(t, string(b.read("/story?stanza=m&jid="+account)), "with the node a")
 }
