@@ -45,7 +45,7 @@ func TestIndexTokensConcurrently(t *testing.T) {
 		inspector := &sqlstore.Options{IndexTokens: true, KeepSchema: true}
 		_, err := d.tryOpen(d.handle(t), inspector)
 		require.ErrorIs(t, err, sqlstore.ErrOlderSchema)
-		assert.ErrorContains(t, err, "`pushstore migrate -index-tokens`")
+		assert.ErrorContains(t, err, d.command("migrate -index-tokens"))
 
 		var wg sync.WaitGroup
 		for range 8 {
@@ -69,7 +69,7 @@ func TestIndexTokensWithoutRights(t *testing.T) {
 	admin.exec(t, "GRANT ALL ON "+d.prefix+"schema, "+d.prefix+"kept, "+d.table()+" TO "+d.name())
 	options := &sqlstore.Options{IndexTokens: true}
 	_, err := d.tryOpen(d.handle(t), options)
-	assert.ErrorContains(t, err, "`pushstore migrate -index-tokens`")
+	assert.ErrorContains(t, err, d.command("migrate -index-tokens"))
 	admin.open(t, options)
 	d.open(t, options)
 }
