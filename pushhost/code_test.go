@@ -47,7 +47,7 @@ func TestChosenIDHasOneByteOfText(t *testing.T) {
 	})
 }
 
-// The state has the ID that a0eaed26 has chosen, and which the Keeper knows.
+// The state has the ID that an older version chose, and which the Keeper knows.
 func TestOlderStateKeepsItsIDs(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		w.phone("phone").Close()

@@ -126,9 +126,9 @@ func (h *entries[E]) Pop() any {
 // SetTimer creates the timer. Otherwise it only changes the time, and ignores
 // f.
 //
-// SetTimer never passes zero to package time. In a test with testing/synctest,
-// the timer would then call f at once, which occasionally crashes the race
-// detector (Go 1.26).
+// SetTimer never passes zero to package time. With testing/synctest, the
+// runtime runs a due timer on the spot (timer.modify in Go 1.27), and two such
+// timers can crash the race detector (golang/go#78156).
 func SetTimer(t **time.Timer, d time.Duration, f func()) {
 	d = max(d, 1)
 	if *t == nil {
