@@ -632,122 +632,149 @@ func TestPush2OneRegistrationPerDevice(t *testing.T) {
 	require.NoError(t, e.Close(t.Context()))
 }
 
+// A push2Phone is an account with one registration of Push 2.0, and its clock.
+type push2Phone struct {
+	t       *testing.T
+	account inside.Account
+	now     time.Time
+	number  uint64 // of the last message
+}
+
+func newPush2Phone(t *testing.T) *push2Phone {
+	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	reg := Registration{
+		Account: juliet, Key: phone2, Wishes: notification2(nil).Wishes, Enabled: now,
+	}
+	return &push2Phone{t: t, account: inside.NewAccount(juliet, nil, []Registration{reg}), now: now}
+}
+
+// publish raises a new message, and answers its publish.
+func (p *push2Phone) publish(reply Reply) (Result, Effects) {
+	p.t.Helper()
+	p.number++
+	st := Stanza{
+		ID: fmt.Sprint("m", p.number), From: "romeo@example.net/x", To: juliet,
+		Kind: KindMessage, Class: ClassImportant, Content: ContentText, Body: "x",
+	}
+	facts := Facts{Now: p.now, Number: p.number}
+	p.account.Handle(Offline{Account: juliet, Stanza: st}, facts, new(Decision))
+	return p.answer(reply)
+}
+
+// answer answers the next publish, after a minute or when it is due.
+func (p *push2Phone) answer(reply Reply) (Result, Effects) {
+	p.t.Helper()
+	p.now = p.now.Add(time.Minute)
+	if next := p.account.Next(); next.After(p.now) {
+		p.now = next
+	}
+	var e Effects
+	require.Equal(p.t, []Key{phone2}, p.account.Due(p.now, nil, &e))
+	n, ok := p.account.Begin(phone2, p.now, &e)
+	require.True(p.t, ok)
+	assert.Equal(p.t, notification2(nil).Wishes, n.Wishes)
+	res := p.account.End(phone2, reply, p.now, &e)
+	return res, e
+}
+
+func (p *push2Phone) health() Health { return p.account.Registrations()[0].Health }
+
 // TestPush2Outcomes checks the errors of Push 2.0. The error type determines
 // the outcome, and the elapsed time whether the registration is disabled.
 func TestPush2Outcomes(t *testing.T) {
-	const juliet = "juliet@example.com"
-	begin := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	reg := Registration{
-		Account: juliet, Key: phone2, Wishes: notification2(nil).Wishes, Enabled: begin,
-	}
-	a := inside.NewAccount(juliet, nil, []Registration{reg})
-	now, number := begin, 0
-	// publish raises a new message and answers its publish.
-	publish := func(reply Reply) (Result, Effects) {
-		t.Helper()
-		number++
-		var d Decision
-		var e Effects
-		st := Stanza{
-			ID: fmt.Sprint("m", number), From: "romeo@example.net/x", To: juliet,
-			Kind: KindMessage, Class: ClassImportant, Content: ContentText,
-			Body: "x",
-		}
-		a.Handle(Offline{Account: juliet, Stanza: st},
-			Facts{Now: now, Number: uint64(number)}, &d)
-		now = now.Add(time.Minute)
-		// A registration with errors for a long time is tried rarely.
-		if next := a.Next(); next.After(now) {
-			now = next
-		}
-		require.Equal(t, []Key{phone2}, a.Due(now, nil, &e))
-		n, ok := a.Begin(phone2, now, &e)
-		require.True(t, ok)
-		assert.Equal(t, reg.Wishes, n.Wishes)
-		res := a.End(phone2, reply, now, &e)
-		return res, e
-	}
-	again := func(reply Reply) Result {
-		t.Helper()
-		var e Effects
-		now = now.Add(time.Minute)
-		require.Equal(t, []Key{phone2}, a.Due(now, nil, &e))
-		_, ok := a.Begin(phone2, now, &e)
-		require.True(t, ok)
-		return a.End(phone2, reply, now, &e)
-	}
-	health := func() Health { return a.Registrations()[0].Health }
 	cancel := Reply{Type: "cancel", Condition: "item-not-found"}
 	wait := Reply{Type: "wait", Condition: "gone"}
 
-	res, _ := publish(Reply{Missing: true})
-	assert.Equal(t, OutcomeTransient, res.Outcome)
-	assert.False(t, res.Store, "a missing reply must not change the health")
-	again(Reply{Vetoed: "quiet"})
-	begin = now
-	for _, reply := range []Reply{
-		cancel, {Type: "cancel", Condition: "service-unavailable"},
-		{Type: "auth", Condition: "forbidden"}, {Type: "modify", Condition: "not-acceptable"},
-	} {
-		res, e := publish(reply)
+	t.Run("a missing reply changes no health", func(t *testing.T) {
+		res, _ := newPush2Phone(t).publish(Reply{Missing: true})
+		assert.Equal(t, OutcomeTransient, res.Outcome)
+		assert.False(t, res.Store)
+	})
+	t.Run("other types than wait drop the notification", func(t *testing.T) {
+		p := newPush2Phone(t)
+		first := p.now.Add(time.Minute)
+		for _, reply := range []Reply{
+			cancel, {Type: "cancel", Condition: "service-unavailable"},
+			{Type: "auth", Condition: "forbidden"}, {Type: "modify", Condition: "not-acceptable"},
+		} {
+			res, e := p.publish(reply)
+			assert.Equal(t, OutcomeFailed, res.Outcome)
+			assert.Zero(t, res.RetryAt)
+			require.Len(t, e.Drops, 1)
+			assert.Equal(t, ReasonRejected, e.Drops[0].Reason)
+		}
+		assert.Equal(t, Health{Errors: 4, Failing: first}, p.health())
+	})
+	t.Run("many errors in a short time disable nothing", func(t *testing.T) {
+		p := newPush2Phone(t)
+		for range 24 {
+			p.publish(cancel)
+		}
+		assert.Zero(t, p.health().Disabled)
+
+		res, _ := p.publish(Reply{})
+		assert.Equal(t, Update{Succeeded: p.now}, res.Update)
+		assert.Equal(t, Health{Succeeded: p.now.UTC()}, p.health())
+	})
+	t.Run("a successful retry ends the failing", func(t *testing.T) {
+		p := newPush2Phone(t)
+		p.publish(wait)
+		assert.Equal(t, p.now, p.health().Failing)
+
+		res, _ := p.answer(Reply{})
+		assert.Equal(t, Update{Succeeded: p.now}, res.Update)
+		assert.Zero(t, p.health().Failing)
+	})
+	t.Run("wait is retried and stored once", func(t *testing.T) {
+		p := newPush2Phone(t)
+		res, e := p.publish(wait)
+		assert.Equal(t, OutcomeTransient, res.Outcome)
+		assert.Equal(t, Update{Failing: p.now}, res.Update)
+		assert.NotZero(t, res.RetryAt)
+		assert.Empty(t, e.Drops)
+
+		res, _ = p.answer(wait)
+		assert.Equal(t, OutcomeTransient, res.Outcome)
+		assert.False(t, res.Store)
+	})
+	t.Run("a veto does not end the failing", func(t *testing.T) {
+		p := newPush2Phone(t)
+		p.publish(wait)
+		since := p.now
+
+		res, e := p.publish(Reply{Vetoed: "quiet"})
+		assert.Equal(t, OutcomeDropped, res.Outcome)
+		assert.Len(t, e.Drops, 1)
+		assert.Equal(t, since, p.health().Failing)
+	})
+	t.Run("a missing reply never disables", func(t *testing.T) {
+		p := newPush2Phone(t)
+		p.publish(cancel)
+		p.now = p.now.Add(100 * time.Hour)
+
+		res, _ := p.publish(Reply{Missing: true})
+		assert.Equal(t, OutcomeTransient, res.Outcome)
+		assert.Zero(t, p.health().Disabled)
+	})
+	t.Run("72 hours of errors since the last success disable", func(t *testing.T) {
+		p := newPush2Phone(t)
+		p.publish(cancel)
+		p.now = p.now.Add(124 * time.Hour)
+		p.publish(Reply{})
+		p.publish(cancel)
+		since := p.now
+
+		p.now = since.Add(72*time.Hour - 2*time.Minute)
+		p.publish(cancel)
+		assert.Zero(t, p.health().Disabled)
+
+		p.now = since.Add(72*time.Hour - time.Minute) // the reply takes a minute
+		res, e := p.publish(wait)
 		assert.Equal(t, OutcomeFailed, res.Outcome)
-		assert.Zero(t, res.RetryAt, "want no retry")
-		require.Len(t, e.Drops, 1)
-		assert.Equal(t, ReasonRejected, e.Drops[0].Reason)
-	}
-	assert.Equal(t, Health{Errors: 4, Failing: begin.Add(time.Minute)}, health())
-	for range 20 {
-		publish(cancel)
-	}
-	assert.Zero(t, health().Disabled, "disabled by errors within a short time")
-
-	res, _ = publish(Reply{})
-	assert.Equal(t, Update{Succeeded: now}, res.Update)
-	assert.Equal(t, Health{Succeeded: now.UTC()}, health())
-
-	publish(wait)
-	assert.Equal(t, now, health().Failing)
-	res = again(Reply{})
-	assert.Equal(t, Update{Succeeded: now}, res.Update, "want Failing reset by a success")
-	assert.Zero(t, health().Failing)
-
-	res, e := publish(wait)
-	assert.Equal(t, OutcomeTransient, res.Outcome)
-	assert.Equal(t, Update{Failing: now}, res.Update,
-		"want Failing set by an error of type wait")
-	assert.False(t, res.RetryAt.IsZero())
-	assert.Empty(t, e.Drops)
-	since := health().Failing
-	res = again(wait)
-	assert.Equal(t, OutcomeTransient, res.Outcome)
-	assert.False(t, res.Store, "Failing was stored twice")
-	res, e = publish(Reply{Vetoed: "quiet"})
-	assert.Equal(t, OutcomeDropped, res.Outcome)
-	require.Len(t, e.Drops, 1)
-	assert.Equal(t, since, health().Failing)
-
-	// Notifications that could not be sent do not count, however long that
-	// lasts.
-	now = since.Add(100 * time.Hour)
-	res, _ = publish(Reply{Missing: true})
-	assert.Equal(t, OutcomeTransient, res.Outcome)
-	assert.Zero(t, health().Disabled)
-
-	// A success resets the time.
-	now = now.Add(24 * time.Hour)
-	publish(Reply{})
-	publish(cancel)
-	since = now
-	now = since.Add(72*time.Hour - 2*time.Minute)
-	publish(cancel)
-	assert.Zero(t, health().Disabled)
-	now = since.Add(72*time.Hour - time.Minute) // the reply arrives after exactly 72 hours
-	res, e = publish(wait)
-	assert.Equal(t, OutcomeFailed, res.Outcome,
-		"want OutcomeFailed for an error of type wait after 72 hours")
-	assert.Equal(t, now, health().Disabled)
-	require.Len(t, e.Changes, 1)
-	assert.Equal(t, ChangeDisabled, e.Changes[0].Kind)
+		assert.Equal(t, p.now, p.health().Disabled)
+		require.Len(t, e.Changes, 1)
+		assert.Equal(t, ChangeDisabled, e.Changes[0].Kind)
+	})
 }
 
 // TestPush2EndToEnd tests the complete path from Borogove's request to enable
