@@ -291,6 +291,20 @@ func TestCountsOutlastTheAccount(t *testing.T) {
 		"one message is read": {func(w *countsWorld) {
 			handle(w.t, w.Engine, Displayed{Account: w.users[0], Chat: "romeo@example.net", UpTo: "m1"})
 		}, 2},
+		"the sender is blocked": {func(w *countsWorld) {
+			blocked := ChatChanged{Account: w.users[0], Chat: "romeo@example.net", Blocked: true}
+			handle(w.t, w.Engine, blocked)
+		}, 1},
+		"a request is answered": {func(w *countsWorld) {
+			const tybalt = "tybalt@example.net"
+			st, err := ParseStanza("r", []byte(`<presence type="subscribe" from="`+tybalt+`"/>`))
+			require.NoError(w.t, err)
+			handle(w.t, w.Engine, Offline{Account: w.users[0], Stanza: st})
+			pass(time.Hour)
+			require.Len(w.t, w.phones.Take(), 1)
+			w.open("laptop")
+			handle(w.t, w.Engine, ChatChanged{Account: w.users[0], Chat: tybalt, Answered: true})
+		}, 3},
 		"the account is new": {func(w *countsWorld) {
 			handle(w.t, w.Engine, AccountRemoved{Account: w.users[0]})
 			w.add(phone)
@@ -310,6 +324,25 @@ func TestCountsOutlastTheAccount(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The user blocks a sender on her laptop, an hour after his message.
+func TestBlockTellsALoggedOutPhone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCountsWorld(t, 0, 1, true)
+		p := w.Policy()
+		require.NoError(t, p.Set("TellRead=true"))
+		require.NoError(t, w.SetPolicy(p))
+		require.Equal(t, 1, w.badge())
+		w.open("laptop")
+		blocked := ChatChanged{Account: w.users[0], Chat: "romeo@example.net", Blocked: true}
+		handle(t, w.Engine, blocked)
+		pass(time.Minute)
+		updates := w.phones.Take()
+		require.Len(t, updates, 1)
+		assert.Equal(t, ClassPlain, updates[0].Class)
+		assert.Zero(t, updates[0].Unread)
+	})
 }
 
 func TestCountsExpire(t *testing.T) {
