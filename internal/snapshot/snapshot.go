@@ -45,14 +45,15 @@ var ErrUnusable = errors.New("push: unusable snapshot")
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Sections describes the snapshot of a T. The index of each function is the tag
-// of its section, which must be from 1 to 126.
+// of its section, which must be from 1 to 126. The next tag is that of
+// [AppendHost], so the type has no room for it.
 //
 // A function writes nothing if the T has nothing to store in its section. When
 // it reads, the sections with lower tags have been read before.
-type Sections[T any] []func(*Codec, T)
+type Sections[T any] [hostTag]func(*Codec, T)
 
 // Code writes a whole snapshot of v, or reads one into v.
-func (s Sections[T]) Code(c *Codec, v T) {
+func (s *Sections[T]) Code(c *Codec, v T) {
 	if c.reading {
 		s.read(c, v)
 	} else {
@@ -60,7 +61,7 @@ func (s Sections[T]) Code(c *Codec, v T) {
 	}
 }
 
-func (s Sections[T]) write(c *Codec, v T) {
+func (s *Sections[T]) write(c *Codec, v T) {
 	head := len(c.b)
 	c.b = append(c.b, version, 0, 0, 0, 0)
 	for tag, code := range s {
@@ -83,7 +84,7 @@ func (s Sections[T]) write(c *Codec, v T) {
 	setChecksum(c.b[head:])
 }
 
-func (s Sections[T]) read(c *Codec, v T) {
+func (s *Sections[T]) read(c *Codec, v T) {
 	if got := c.take(1)[0]; got != version {
 		c.Failf("unknown version %d", got)
 	}
@@ -109,7 +110,7 @@ func (s Sections[T]) read(c *Codec, v T) {
 }
 
 // readSection reads the content of a known section into v.
-func (s Sections[T]) readSection(c *Codec, v T, tag uint64, content []byte) {
+func (s *Sections[T]) readSection(c *Codec, v T, tag uint64, content []byte) {
 	if len(content) == 0 {
 		c.Failf("section %d is empty", tag)
 		return
