@@ -21,6 +21,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/pace"
 	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/seen"
 	"github.com/xmpp-push/push/wishes"
 )
 
@@ -64,7 +65,8 @@ func exchangedLists() map[string][]string {
 	// Snapshots and wishes have encodings of their own, with these lists.
 	lists := map[string][]string{
 		reflect.TypeFor[push.Key]().PkgPath():      {"claimsNothing"},
-		reflect.TypeFor[pace.Class]().PkgPath():    {"Class", "ringEvidence"},
+		reflect.TypeFor[pace.Class]().PkgPath():    {"Audience", "Class", "classBits", "ringEvidence"},
+		reflect.TypeFor[seen.Flags]().PkgPath():    {"Flags"},
 		reflect.TypeFor[wishes.Wishes]().PkgPath(): {"tagFlags", "flagAway", "flagMention"},
 	}
 
