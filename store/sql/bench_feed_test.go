@@ -15,9 +15,8 @@ import (
 	"github.com/xmpp-push/push/store/sql"
 )
 
-// This file measures what it costs to notice changes. It also builds at d25e96ae,
-// which has no push.Feed. The figures are from a busy machine, so their times
-// only show proportions.
+// This file measures what it costs to notice changes. The figures are from a
+// busy machine, so their times only show proportions.
 
 // numberedMessage returns a message whose ID and sender depend on n.
 func numberedMessage(account string, n int64) push.Offline {
@@ -32,9 +31,7 @@ func numberedMessage(account string, n int64) push.Offline {
 //
 //	-benchtime 2x         reads  allocations  time
 //	SQLite                    0      160,000  2.5 s
-//	  at d25e96ae         7,310      502,000  6.7 s
 //	PostgreSQL                0      161,000  2.3 s
-//	  at d25e96ae         4,610      445,000  4.0 s
 func BenchmarkAlertsToACrowd(b *testing.B) {
 	const n = 10_000
 	withPhones(b, n, func(b *testing.B, d database) {
@@ -75,7 +72,6 @@ func BenchmarkAlertsToACrowd(b *testing.B) {
 //
 //	-benchtime 20x    200 cached  20,000 cached
 //	SQLite            55 to 93 ms    70 to 73 ms
-//	  at 74a572c2           65 ms         551 ms
 func BenchmarkChangeForManyEngines(b *testing.B) {
 	for _, cached := range []int{200, 20_000} {
 		b.Run(fmt.Sprint("cached=", cached), func(b *testing.B) {
@@ -102,9 +98,9 @@ func BenchmarkChangeForManyEngines(b *testing.B) {
 }
 
 // BenchmarkLoginsWithNewSecrets is like BenchmarkLogins, but each login changes
-// the registration, and so runs a trigger. With SQLite, that takes 15 to 30% more
-// processor time than at d25e96ae. With PostgreSQL, the time is the same.
-// BenchmarkLogins takes 2% more allocations, and up to 8% more processor time.
+// the registration, and so runs a trigger. With SQLite, the log of changes adds
+// 15 to 30% of processor time here, and up to 8% in BenchmarkLogins. With
+// PostgreSQL, it adds none here.
 func BenchmarkLoginsWithNewSecrets(b *testing.B) {
 	const n = 10_000
 	withPhones(b, n, func(b *testing.B, d database) {
@@ -130,8 +126,7 @@ func BenchmarkLoginsWithNewSecrets(b *testing.B) {
 }
 
 // BenchmarkErase erases accounts while others have stored notifications. With
-// SQLite, ten times as many of them take 1.3 times as long, and 14 times as long
-// at d25e96ae.
+// SQLite, ten times as many of them take 1.3 times as long.
 func BenchmarkErase(b *testing.B) {
 	for _, stored := range []int{3000, 30_000} {
 		b.Run(fmt.Sprint("stored=", stored), func(b *testing.B) {
