@@ -127,8 +127,8 @@ func (h *entries[E]) Pop() any {
 // f.
 //
 // SetTimer never passes zero to package time. With testing/synctest, the
-// runtime runs a due timer on the spot (timer.modify in Go 1.27), and two such
-// timers can crash the race detector (golang/go#78156).
+// runtime would run such a timer on the spot, and not after the other
+// goroutines have blocked (timer.modify in package runtime).
 func SetTimer(t **time.Timer, d time.Duration, f func()) {
 	d = max(d, 1)
 	if *t == nil {
