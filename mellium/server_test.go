@@ -498,10 +498,10 @@ func (s ownDevices) Resume(d pushtest.Device) { s.Server.Resume(d.(ownDevice).De
 func TestIntegration(t *testing.T) {
 	for i := range 8 {
 		b := build{sm: i&1 != 0, archive: i&2 != 0, local: i&4 != 0, failOnHints: true}
-		if testing.Short() && (b.local || b.sm != b.archive) {
-			continue
-		}
 		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
+			if b.local || b.sm != b.archive {
+				testenv.Long(t)
+			}
 			synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
 		})
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -120,11 +121,18 @@ func afterAnswer(w *world, app sender) outcome {
 	return o
 }
 
-func TestCalls(t *testing.T) {
+func TestCalls(t *testing.T) { playCalls(t, allSetups(false)) }
+
+func TestCallsIfAllIsArchived(t *testing.T) {
+	testenv.Long(t)
+	playCalls(t, allSetups(true))
+}
+
+func playCalls(t *testing.T, setups []setup) {
 	for _, s := range stories {
 		for _, app := range callers {
 			t.Run(s.name+"/"+app.name, func(t *testing.T) {
-				for _, setup := range allSetups() {
+				for _, setup := range setups {
 					play(t, setup, func(w *world) {
 						s.play(w, app)
 						assert.Equal(w, s.want(w, app), w.finish(), "%v", setup)

@@ -48,13 +48,10 @@ const (
 
 func (s state) connects() bool { return s == resumes || s == logsIn }
 
-func allSetups() (list []setup) {
+func allSetups(archivesAll bool) (list []setup) {
 	for _, kind := range kinds {
 		for _, state := range []state{open, dead, asleep, out, resumes, logsIn} {
-			list = append(list, setup{kind: kind, state: state})
-			if !testing.Short() {
-				list = append(list, setup{kind: kind, state: state, archivesAll: true})
-			}
+			list = append(list, setup{kind: kind, state: state, archivesAll: archivesAll})
 		}
 	}
 	return list
