@@ -26,6 +26,9 @@ const (
 	// 4,096 requests, each gets fewer than fewStreams. They share evenly, so
 	// that their handshakes overlap, and are over before the load grows again.
 	copies = 48
+	// requestsPerCopy limits the copies for fewer than firstRequests, because
+	// each opens a connection. It leaves room for the load to triple.
+	requestsPerCopy = fewStreams / 3
 	// copyDials limits the dials of a copy for one host. It needs only one, but
 	// that may hang.
 	copyDials = 2
@@ -104,6 +107,9 @@ func (h *host) choose() int {
 		return 0
 	}
 	ofCopies := h.requests[1:]
+	if h.total < firstRequests {
+		ofCopies = ofCopies[:h.total/requestsPerCopy]
+	}
 	return 1 + slices.Index(ofCopies, slices.Min(ofCopies))
 }
 

@@ -107,6 +107,15 @@ func TestNarrowServer(t *testing.T) {
 	})
 }
 
+// TestSmallLoadNeedsFewConnections has requests that three connections can take.
+func TestSmallLoadNeedsFewConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, 100)
+		r.burst(t, 150, 100)
+		assert.Less(t, r.open.Load(), int64(12))
+	})
+}
+
 func TestCrowdNeedsOneConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, 1000)
