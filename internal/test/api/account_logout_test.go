@@ -26,10 +26,10 @@ func afterLogout(t *testing.T,
 		defer closeWithin(t, e, time.Minute)
 		handle(t, e, SessionOpen{Session: phoneSession, JID: juliet + "/phone"},
 			PushEnable{Session: phoneSession, Key: phone}, SessionClose{Session: phoneSession})
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		test(t, store, func(id string) map[string]int {
 			handle(t, e, offline(id))
-			pass(time.Minute)
+			synctest.Sleep(time.Minute)
 			badges := make(map[string]int)
 			for _, n := range phones.Take() {
 				badges[n.Node] = n.Unread
@@ -42,7 +42,7 @@ func afterLogout(t *testing.T,
 func TestNewDeviceRingsBesideALoggedOutPhone(t *testing.T) {
 	afterLogout(t, func(t *testing.T, s Store, badges func(string) map[string]int) {
 		assert.Equal(t, map[string]int{"phone": 1}, badges("m1"))
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		keep(t, s, juliet, node("tablet"))
 		assert.Equal(t, map[string]int{"phone": 2, "tablet": 1}, badges("m2"))
 	})
@@ -54,7 +54,7 @@ func TestOtherBadgeForgetsStanzasWithoutID(t *testing.T) {
 		keep(t, s, juliet, node("tablet"))
 		badges("")
 		assert.Equal(t, 2, badges("")["tablet"])
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		assert.Equal(t, 1, badges("")["tablet"])
 	})
 }

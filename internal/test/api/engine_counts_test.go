@@ -77,13 +77,13 @@ func newCountsWorld(t *testing.T, setup, accounts int, hadSession bool) *countsW
 	t.Cleanup(func() {
 		w.storeIsDown.Store(false)
 		_ = closeWithin(t, w.Engine, time.Minute)
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 	})
 	w.add(phone)
 	if hadSession {
 		w.visit("phone")
 	}
-	pass(time.Hour)
+	synctest.Sleep(time.Hour)
 	return w
 }
 
@@ -157,7 +157,7 @@ func (w *countsWorld) write() { w.lastText = w.send(`<body>Hi</body>`) }
 // badge sends a message, and returns the unread count of its only alert.
 func (w *countsWorld) badge() int {
 	w.write()
-	pass(time.Hour)
+	synctest.Sleep(time.Hour)
 	alerts := w.phones.Take()
 	require.Len(w.t, alerts, 1)
 	return alerts[0].Unread
@@ -243,7 +243,7 @@ func playCounts(t *testing.T, seed int, hadSession bool) (steps, seen []string, 
 			if w.storeIsDown.Load() || w.serviceIsDown.Load() { // retries cost time
 				pause = pauses[0]
 			}
-			pass(pause)
+			synctest.Sleep(pause)
 			text, n := w.observe()
 			steps = append(steps, fmt.Sprint(step.name, ", ", pause))
 			seen = append(seen, text)
@@ -287,7 +287,7 @@ func TestCountsOutlastTheAccount(t *testing.T) {
 			w.write()
 			w.close("phone")
 		}, 1},
-		"three days pass": {func(*countsWorld) { pass(72 * time.Hour) }, 1},
+		"three days pass": {func(*countsWorld) { synctest.Sleep(72 * time.Hour) }, 1},
 		"one message is read": {func(w *countsWorld) {
 			handle(w.t, w.Engine, Displayed{Account: w.users[0], Chat: "romeo@example.net", UpTo: "m1"})
 		}, 2},
@@ -300,7 +300,7 @@ func TestCountsOutlastTheAccount(t *testing.T) {
 			st, err := ParseStanza("r", []byte(`<presence type="subscribe" from="`+tybalt+`"/>`))
 			require.NoError(w.t, err)
 			handle(w.t, w.Engine, Offline{Account: w.users[0], Stanza: st})
-			pass(time.Hour)
+			synctest.Sleep(time.Hour)
 			require.Len(w.t, w.phones.Take(), 1)
 			w.open("laptop")
 			handle(w.t, w.Engine, ChatChanged{Account: w.users[0], Chat: tybalt, Answered: true})
@@ -316,7 +316,7 @@ func TestCountsOutlastTheAccount(t *testing.T) {
 				require.Equal(t, 1, w.badge())
 				require.Equal(t, 2, w.badge())
 				c.step(w)
-				pass(time.Hour)
+				synctest.Sleep(time.Hour)
 				st, err := w.Inspect(t.Context(), w.users[0])
 				require.NoError(t, err)
 				assert.Equal(t, c.want-1, st.Registrations[0].Unread, name)
@@ -337,7 +337,7 @@ func TestBlockTellsALoggedOutPhone(t *testing.T) {
 		w.open("laptop")
 		blocked := ChatChanged{Account: w.users[0], Chat: "romeo@example.net", Blocked: true}
 		handle(t, w.Engine, blocked)
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		updates := w.phones.Take()
 		require.Len(t, updates, 1)
 		assert.Equal(t, ClassPlain, updates[0].Class)
@@ -350,7 +350,7 @@ func TestCountsExpire(t *testing.T) {
 		w := newCountsWorld(t, 0, 1, true)
 		w.badge()
 		assert.Equal(t, 1, parts(w.Engine)["counts"])
-		pass(72 * time.Hour)
+		synctest.Sleep(72 * time.Hour)
 		assert.Empty(t, parts(w.Engine))
 	})
 }
@@ -361,11 +361,11 @@ func TestCountedMessageAlertsOnce(t *testing.T) {
 		w := newCountsWorld(t, 0, 1, true)
 		line := w.say("")
 		w.write()
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		require.NotEmpty(t, w.phones.Take())
 		handle(t, w.Engine, Offline{Account: w.users[0], Stanza: message(w.lastText)})
 		w.say(fmt.Sprintf(correction, line))
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		assert.Equal(t, 3, w.badge())
 	})
 }
@@ -382,7 +382,7 @@ func TestCountedMessageAlertsAgainAfterAFailedLogin(t *testing.T) {
 			}
 			w.close("phone")
 			handle(t, w.Engine, Offline{Account: w.users[0], Stanza: message(w.lastText)})
-			pass(time.Minute)
+			synctest.Sleep(time.Minute)
 			assert.Len(t, w.phones.Take(), 1)
 		})
 	}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -41,10 +42,10 @@ func TestRevivalSendsWaitingAlertsAtAnyMessage(t *testing.T) {
 		w.waitForRevival(accounts...)
 		w.setFault(double.Slow(50*time.Millisecond, "List"))
 		w.revive()
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Empty(t, w.phones.Take(), "at an idle Engine")
 		w.write(bystander)
-		pass(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		assert.Len(t, w.phones.Take(), len(accounts))
 		assert.Zero(t, parts(w.Engine)["revivable"])
 	})
@@ -69,7 +70,7 @@ func TestReadsForARevivalDelayNoOtherAlert(t *testing.T) {
 		w.store.Log(FeedEntry{})
 		w.write(bystander)
 		go w.write(juliet)
-		pass(400 * time.Millisecond)
+		synctest.Sleep(400 * time.Millisecond)
 		assert.Len(t, w.phones.Take(), 1)
 	})
 }
