@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push/internal/inside/door"
-	"github.com/xmpp-push/push/internal/line"
+	"github.com/xmpp-push/push/internal/shell/line"
 )
 
 // This file gives a dispatcher to the node of a cluster, which has accounts but

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 )
 
 // This file reports what has happened to the Observer, Resumption and the

@@ -1,6 +1,6 @@
 package push
 
-import "github.com/xmpp-push/push/internal/relay"
+import "github.com/xmpp-push/push/internal/shell/relay"
 
 // This file connects a Router to the other nodes of a cluster. Package relay
 // explains the way of a reply.

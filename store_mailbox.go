@@ -3,7 +3,7 @@ package push
 import "context"
 
 // This file contains the ability of a Store to carry replies between processes.
-// Package internal/handover says how the Engine uses it.
+// Package internal/shell/handover says how the Engine uses it.
 
 // Mailbox is an optional ability of a [Store]. A push service replies to the
 // server's domain, and so to any of its processes. A Mailbox brings such a reply

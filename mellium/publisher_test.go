@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/dispatch/feedback"
+	"github.com/xmpp-push/push/internal/shell/dispatch/feedback"
 	"github.com/xmpp-push/push/mellium"
 )
 

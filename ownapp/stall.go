@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 )
 
 // This file spares a stalled database the reads of a takenCheck. Each read

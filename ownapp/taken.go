@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
+	"github.com/xmpp-push/push/internal/wire/addr"
 )
 
 // This file notices that a token has passed to another account. If that has

@@ -6,8 +6,8 @@ import (
 	"errors"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 )
 
 // This file lets a removal find its devices, however the server spells the

@@ -16,8 +16,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
-	"github.com/xmpp-push/push/internal/incident"
 	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/pushhttp/internal/incident"
 	"github.com/xmpp-push/push/wishes"
 )
 

@@ -4,8 +4,8 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/detail"
-	"github.com/xmpp-push/push/internal/words"
+	"github.com/xmpp-push/push/internal/base/detail"
+	"github.com/xmpp-push/push/internal/base/words"
 )
 
 // This file tells apart the ways in which a publish can fail. An operator looks

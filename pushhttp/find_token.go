@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/token"
+	"github.com/xmpp-push/push/internal/base/token"
 )
 
 // This file finds the accounts of a device token, and keeps tokens out of

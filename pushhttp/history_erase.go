@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/base/deadline"
 )
 
 // This file erases the history of removed accounts. The messages that they have

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 )
 
 // This file tests which devices "Enable again" changes, and its notices.

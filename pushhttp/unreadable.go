@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/hostcall"
 	"github.com/xmpp-push/push/internal/inside"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 )
 
 // This file shows that the Store cannot decode the devices of an account, for

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 

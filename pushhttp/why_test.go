@@ -12,7 +12,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster"
-	"github.com/xmpp-push/push/internal/detail"
+	"github.com/xmpp-push/push/internal/base/detail"
 	"github.com/xmpp-push/push/wishes"
 )
 

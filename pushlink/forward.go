@@ -10,10 +10,10 @@ import (
 	"slices"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/hostcall"
-	"github.com/xmpp-push/push/internal/message"
-	"github.com/xmpp-push/push/internal/stanzaxml"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
+	"github.com/xmpp-push/push/internal/wire/addr"
+	"github.com/xmpp-push/push/internal/wire/message"
+	"github.com/xmpp-push/push/internal/wire/stanzaxml"
 )
 
 // This file forwards the requests with which apps register at their service.

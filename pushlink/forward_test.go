@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/stanzaxml"
+	"github.com/xmpp-push/push/internal/wire/stanzaxml"
 )
 
 const phone = juliet + "/phone"

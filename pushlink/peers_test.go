@@ -30,7 +30,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	xmpppeer "github.com/xmpp-push/push/internal/peer"
+	xmpppeer "github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/daemon"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/detail"
+	"github.com/xmpp-push/push/internal/base/detail"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushtest"
 )

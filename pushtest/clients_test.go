@@ -18,9 +18,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"mellium.im/sasl"
 
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/probe"
+	"github.com/xmpp-push/push/internal/shell/probe"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // The tests of package mellium run Integration with Clients.

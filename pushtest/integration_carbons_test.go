@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/addr"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushhost"
 )
 

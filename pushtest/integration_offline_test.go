@@ -18,9 +18,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/wire/addr"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushhost"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/wishes"
 )
 

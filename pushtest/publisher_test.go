@@ -16,8 +16,8 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file checks that Publisher and Push2Publisher find the mistakes of a

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/xmpp-push/push/internal/textfile"
+	"github.com/xmpp-push/push/internal/system/textfile"
 )
 
 // This file decodes lines, and skips those that a killed writer has torn.

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/xmpp-push/push/internal/textfile"
+	"github.com/xmpp-push/push/internal/system/textfile"
 )
 
 // This file opens the files of a recording: several in a row, and compressed.

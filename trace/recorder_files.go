@@ -12,7 +12,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 )
 
 // fileWriter writes the queue of a Recorder to files. It belongs to one

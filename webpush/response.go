@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/retryafter"
+	"github.com/xmpp-push/push/internal/system/retryafter"
 )
 
 // This file reads the responses of push services.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/wishes"

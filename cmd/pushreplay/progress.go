@@ -4,8 +4,8 @@ import (
 	"io"
 	"os"
 
-	"github.com/xmpp-push/push/internal/progress"
-	"github.com/xmpp-push/push/internal/textfile"
+	"github.com/xmpp-push/push/internal/operator/progress"
+	"github.com/xmpp-push/push/internal/system/textfile"
 )
 
 // This file shows how far a replay is, until the command prints something else.

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/progress"
+	"github.com/xmpp-push/push/internal/operator/progress"
 )
 
 // A slowEnd is an empty reader that takes a second and a half.

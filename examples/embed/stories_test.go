@@ -16,9 +16,9 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/embed/xmpp"
-	tree "github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/double"
+	tree "github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file tests what pushtest.Integration leaves out.

@@ -29,10 +29,10 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushtest"
 )
 

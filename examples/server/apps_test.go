@@ -23,8 +23,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"mellium.im/sasl"
 
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file imitates the apps Conversations, Monal, Siskin and Snikket. The

@@ -12,7 +12,7 @@ import (
 
 	"mellium.im/xmpp/jid"
 
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file serves the connections of components (XEP-0114). Push services and

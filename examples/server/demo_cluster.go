@@ -15,9 +15,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file contains the story of the flags -demo and -nodes.

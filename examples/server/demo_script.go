@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
-	"github.com/xmpp-push/push/internal/textfile"
-	"github.com/xmpp-push/push/internal/words"
+	"github.com/xmpp-push/push/internal/base/words"
+	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/system/textfile"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file contains what both demos share: a script takes the steps of their

@@ -3,7 +3,7 @@ package main
 import (
 	"slices"
 
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file holds stanzas back while a client is inactive (XEP-0352), or sleeps

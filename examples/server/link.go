@@ -9,7 +9,7 @@ import (
 	"net"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushlink"
 )
 

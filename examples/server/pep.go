@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/addr"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file implements personal eventing (XEP-0163) for bookmarks (XEP-0402),

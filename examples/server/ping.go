@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file pings clients without stream management (XEP-0199 §4.1). If such a

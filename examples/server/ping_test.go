@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file tests clients without stream management.

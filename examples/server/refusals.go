@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file keeps one user's stanza from ending the stream of another.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 const gatewayDomain = "gateway.localhost"

@@ -8,7 +8,7 @@ import (
 
 	"mellium.im/xmpp/jid"
 
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file contains the contacts of an account (RFC 6121 §2).

@@ -15,8 +15,8 @@ import (
 	"mellium.im/sasl"
 	"mellium.im/xmpp/jid"
 
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/addr"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file checks the passwords of clients. SASL has the profiles of RFC 6120

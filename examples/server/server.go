@@ -19,7 +19,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/keep"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushlink"
 )
 

@@ -18,10 +18,10 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/server/internal/launch"
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/daemon"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file contains stories that run in virtual time, on this server and on a

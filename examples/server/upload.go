@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/net/idna"
 
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file implements HTTP File Upload (XEP-0363). A client asks the server

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // uploader is a server with an upload service, and an HTTP client that trusts

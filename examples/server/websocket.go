@@ -11,7 +11,7 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file implements XMPP over WebSocket (RFC 7395), for clients in browsers.

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/checkpoint"
+	"github.com/xmpp-push/push/internal/system/checkpoint"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	sqlstore "github.com/xmpp-push/push/store/sql"

@@ -9,7 +9,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/xmpp-push/push/internal/filelock"
+	"github.com/xmpp-push/push/internal/system/filelock"
 )
 
 // This file records the holders of shelves for SQLite.

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/handover"
-	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/shell/handover"
+	"github.com/xmpp-push/push/internal/shell/relay"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/hostcall"
+	"github.com/xmpp-push/push/internal/shell/hostcall"
 )
 
 // unreal is a driver without a database. It returns no data. The test

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/xmpp-push/push/internal/filelock"
+	"github.com/xmpp-push/push/internal/system/filelock"
 )
 
 // This file protects a server's directory from starts that would damage it, or

@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	. "github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/enable"
+	"github.com/xmpp-push/push/internal/wire/enable"
 	"github.com/xmpp-push/push/wishes"
 )
 

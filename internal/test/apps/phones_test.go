@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
 	"github.com/xmpp-push/push/internal/test/device"
+	"github.com/xmpp-push/push/internal/wire/addr"
 )
 
 // A kind is the app on Juliet's phone.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/addr"
+	"github.com/xmpp-push/push/internal/wire/addr"
 	"github.com/xmpp-push/push/pushhost"
 )
 

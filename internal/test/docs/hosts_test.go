@@ -30,7 +30,7 @@ func firstCalls(t *testing.T) (calls []string) {
 // TestSectionsOfFindings checks the sections to which Strict and Integration
 // link. TestSkippedDuties checks that a section has the step of its finding.
 func TestSectionsOfFindings(t *testing.T) {
-	for _, m := range findAll(t, "../internal/guide/guide.go", `Section += "(.*)"`) {
+	for _, m := range findAll(t, "../internal/base/guide/guide.go", `Section += "(.*)"`) {
 		assert.Contains(t, anchors("hosts.md"), m[1])
 	}
 }

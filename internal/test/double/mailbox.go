@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/shell/relay"
 )
 
 // A Mailbox is a push.Mailbox in memory, made as docs/stores.md describes. The

@@ -4,7 +4,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/shell/relay"
 )
 
 // JoinRelay lets the publishers of this process pass replies to each other

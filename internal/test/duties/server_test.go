@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/element"
+	"github.com/xmpp-push/push/internal/wire/addr"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushtest"
 	"github.com/xmpp-push/push/wishes"

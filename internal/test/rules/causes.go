@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/words"
+	"github.com/xmpp-push/push/internal/base/words"
 )
 
 // This file names the events that have caused a publish or a drop. The library

@@ -21,10 +21,10 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/redact"
+	"github.com/xmpp-push/push/internal/operator/redact"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/mellium"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/pushlink"

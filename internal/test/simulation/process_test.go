@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/shell/relay"
 )
 
 // This file contains a process of the server, and what the calls of its Store,

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/shell/relay"
 	"github.com/xmpp-push/push/internal/test/double"
 )
 

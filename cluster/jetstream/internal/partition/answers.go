@@ -7,8 +7,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/deadline"
+	"github.com/xmpp-push/push/internal/base/deadline"
+	"github.com/xmpp-push/push/internal/wire/addr"
 )
 
 // This file remembers the answers of the hooks Chats and Contacts.

@@ -5,8 +5,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/words"
+	"github.com/xmpp-push/push/internal/base/words"
+	"github.com/xmpp-push/push/internal/wire/addr"
 )
 
 // This file combines the reports of a room's line. Each node knows only which

@@ -9,7 +9,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
-	parts "github.com/xmpp-push/push/internal/message"
+	parts "github.com/xmpp-push/push/internal/wire/message"
 )
 
 // This file tests a room's lines that several nodes report. Juliet's phone is

@@ -19,9 +19,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/pace"
-	"github.com/xmpp-push/push/internal/relay"
-	"github.com/xmpp-push/push/internal/seen"
+	"github.com/xmpp-push/push/internal/core/pace"
+	"github.com/xmpp-push/push/internal/core/seen"
+	"github.com/xmpp-push/push/internal/shell/relay"
 	"github.com/xmpp-push/push/wishes"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
-	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/shell/relay"
 )
 
 // This file simulates the parts of a node that are not specific to a partition.

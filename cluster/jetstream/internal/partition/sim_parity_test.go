@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/redact"
-	"github.com/xmpp-push/push/internal/relay"
+	"github.com/xmpp-push/push/internal/operator/redact"
+	"github.com/xmpp-push/push/internal/shell/relay"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	parts "github.com/xmpp-push/push/internal/message"
+	parts "github.com/xmpp-push/push/internal/wire/message"
 	"github.com/xmpp-push/push/wishes"
 )
 

@@ -6,9 +6,9 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/deadline"
-	"github.com/xmpp-push/push/internal/redact"
+	"github.com/xmpp-push/push/internal/base/deadline"
+	"github.com/xmpp-push/push/internal/operator/redact"
+	"github.com/xmpp-push/push/internal/wire/addr"
 )
 
 // This file combines what several nodes report about one message. Their reports

@@ -18,9 +18,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/base/token"
 	"github.com/xmpp-push/push/internal/test/device"
 	"github.com/xmpp-push/push/internal/test/double"
-	"github.com/xmpp-push/push/internal/token"
 	"github.com/xmpp-push/push/ownapp"
 	"github.com/xmpp-push/push/pushhost"
 	"github.com/xmpp-push/push/webpush"

@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file wraps the client and the push service of package peer, so that an

@@ -16,8 +16,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // quick returns a configuration with short times. Only the limits for clients

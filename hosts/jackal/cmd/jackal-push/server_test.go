@@ -36,7 +36,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/xmpp-push/push"
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
-	"github.com/xmpp-push/push/internal/token"
+	"github.com/xmpp-push/push/internal/base/token"
 	"github.com/xmpp-push/push/trace"
 	"google.golang.org/grpc"
 

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/addr"
-	"github.com/xmpp-push/push/internal/setting"
-	"github.com/xmpp-push/push/internal/words"
+	"github.com/xmpp-push/push/internal/base/words"
+	"github.com/xmpp-push/push/internal/operator/setting"
+	"github.com/xmpp-push/push/internal/wire/addr"
 	"github.com/xmpp-push/push/store/sql"
 )
 

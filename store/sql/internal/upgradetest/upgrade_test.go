@@ -21,9 +21,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/element"
-	"github.com/xmpp-push/push/internal/peer"
+	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
+	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/store/sql/internal/pgtest"
 )
 
