@@ -43,7 +43,7 @@ func eachSkew(t *testing.T, cfg Config, test func(*testing.T, *skewedEngine)) {
 			defer e.Close(t.Context())
 			e.wall = e.wall.Add(-skew)
 			e.raise(SessionOpen{Session: skewedPhone})
-			e.raise(PushEnable{Session: skewedPhone, Key: Key{Service: "push.example.net"}})
+			e.raise(PushEnable{Session: skewedPhone, Service: "push.example.net"})
 			test(t, e)
 		}
 		t.Run(skew.String(), func(t *testing.T) { synctest.Test(t, run) })

@@ -41,7 +41,7 @@ func TestQuietNight(t *testing.T) {
 		defer host.Close(t.Context())
 		host.Raise(push.PushEnable{
 			Session: push.SessionID{Account: juliet},
-			Key:     push.Key{Service: "push.example.net", Node: "phone"},
+			Service: "push.example.net", Node: "phone",
 		})
 
 		host.Message(juliet, "a1", pushhost.XML(`<message type="chat"

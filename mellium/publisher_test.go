@@ -24,7 +24,7 @@ import (
 
 // inParts returns a notification of Push 2.0 with a part for each ID.
 func inParts(ids ...string) *push.Notification {
-	n := &push.Notification{Key: push.Key{Service: "push.example.net", Node: push.Push2Node}}
+	n := &push.Notification{Service: "push.example.net", Node: push.Push2Node}
 	for _, id := range ids {
 		n.Carried = append(n.Carried, push.Carried{Stanza: push.Stanza{ID: id}})
 	}
@@ -119,7 +119,7 @@ func TestBusyPublisherKeepsTheStream(t *testing.T) {
 	go s.Stream.Serve(nil)
 	go acceptAll(far)
 	p := mellium.Publisher{Session: s.Stream, Host: "example.com"}
-	n := &push.Notification{Key: push.Key{Service: "push.example.net", Node: "token"}}
+	n := &push.Notification{Service: "push.example.net", Node: "token"}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -148,7 +148,7 @@ func BenchmarkPublisher(b *testing.B) {
 			p := mellium.Publisher{Session: s.Stream, Host: "example.com", Settle: time.Millisecond}
 			n := &push.Notification{
 				Account: "juliet@example.com",
-				Key:     push.Key{Service: "push.example.net", Node: node},
+				Service: "push.example.net", Node: node,
 				Options: []push.Field{{Var: "secret", Values: []string{"eruio234vzxc2kla-91"}}},
 			}
 			limited, cancel := context.WithTimeout(b.Context(), 30*time.Second)

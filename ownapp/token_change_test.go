@@ -113,8 +113,8 @@ func TestNewTokenAtLimitReplacesDeadToken(t *testing.T) {
 			for i := range 4 {
 				r := push.Registration{
 					Account: juliet,
-					Key:     push.Key{Service: serviceFCM, Node: fmt.Sprint("other", i)},
-					Health:  push.Health{Disabled: time.Now(), Cause: cause},
+					Service: serviceFCM, Node: fmt.Sprint("other", i),
+					Health: push.Health{Disabled: time.Now(), Cause: cause},
 				}
 				_, err := w.store.Enable(t.Context(), r, 0)
 				require.NoError(t, err)

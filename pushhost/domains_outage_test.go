@@ -27,7 +27,7 @@ func (h *household) failFor(domain, suffix string) {
 		account := fmt.Sprintf("u%d@%s", i, domain)
 		_, err := h.Handle(h.Context(), push.PushEnable{
 			Session: push.SessionID{Account: account},
-			Key:     push.Key{Service: "push.example.net", Node: account},
+			Service: "push.example.net", Node: account,
 		})
 		require.NoError(h, err)
 		h.Message(account, "a", el(`<message type="chat" from="romeo@example.net/a" to=%q>`+

@@ -215,7 +215,7 @@ var neverStories = map[string]neverStory{
 		for i := range accounts {
 			_, err := s.store.Enable(s.Context(), push.Registration{
 				Account: fmt.Sprintf("user%d@example.com", i),
-				Key:     push.Key{Service: "push.example.net", Node: fmt.Sprint(i)},
+				Service: "push.example.net", Node: fmt.Sprint(i),
 				Enabled: time.Now(),
 			}, 0)
 			require.NoError(s, err)
@@ -270,7 +270,7 @@ type neverServer struct {
 }
 
 func newNeverServer(t *testing.T, fields ...string) *neverServer {
-	s := &neverServer{world: world{T: t}, fields: fields}
+	s := &neverServer{T: t, fields: fields}
 	s.router.Host = "example.com"
 	s.router.Send = s.reply
 	s.service.Reply = s.router.Publish

@@ -80,8 +80,8 @@ func TestLongNamesAreRefused(t *testing.T) {
 	key := push.Key{Service: "push.example.net", Node: "n"}
 	for _, ev := range []push.Event{
 		push.PushEnable{Session: push.SessionID{Account: huge + "@example.com"}, Key: key},
-		push.PushEnable{Session: session, Key: push.Key{Service: key.Service, Node: huge}},
-		push.PushEnable{Session: session, Key: push.Key{Service: huge}},
+		push.PushEnable{Session: session, Service: key.Service, Node: huge},
+		push.PushEnable{Session: session, Service: huge},
 		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: key, Client: huge},
 		push.SessionOpen{Session: push.SessionID{Account: juliet, ID: huge}},
 		push.SessionOpen{Session: session, JID: juliet + "/" + huge},

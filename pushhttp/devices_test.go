@@ -29,7 +29,7 @@ func TestDoNotDisturbDependsOnApp(t *testing.T) {
 		onStage(t, push.Config{Policy: policy}, func(s *stage) {
 			id := push.SessionID{Account: juliet, ID: "s1"}
 			s.raise(push.SessionOpen{Session: id, JID: juliet + "/phone"},
-				push.PushEnable{Session: id, Key: push.Key{Service: c.service, Node: "phone"}},
+				push.PushEnable{Session: id, Service: c.service, Node: "phone"},
 				push.SessionPresence{Session: id, DoNotDisturb: true})
 			if c.connected {
 				s.raise(push.AckDelayed{Session: id, Stanzas: []push.Stanza{chat("m1", juliet)}})
@@ -56,8 +56,8 @@ func TestRoomsOfSnikket(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {
 		s.raise(push.PushEnable{
 			Session: push.SessionID{Account: juliet},
-			Key:     push.Key{Service: "push-ios.snikket.net", Node: "phone"},
-			Wishes:  w,
+			Service: "push-ios.snikket.net", Node: "phone",
+			Wishes: w,
 		})
 		s.shows(userPage,
 			"messages from new rooms; known rooms: open@example.net, left0@example.net (never)")

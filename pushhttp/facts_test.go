@@ -31,10 +31,10 @@ func TestOldTokenInFullHistory(t *testing.T) {
 		s.raise(
 			push.SessionOpen{Session: id, JID: juliet + "/phone"},
 			push.PushEnable{Session: id, Key: phone},
-			push.PushEnable{Session: id, Key: push.Key{Service: appServer, Node: "new"}},
+			push.PushEnable{Session: id, Service: appServer, Node: "new"},
 			push.SessionOpen{Session: desktop, JID: juliet + "/desktop"},
 			push.SessionOpen{Session: tablet, JID: juliet + "/tablet"},
-			push.PushEnable{Session: tablet, Key: push.Key{Service: "example.org", Node: "only"}},
+			push.PushEnable{Session: tablet, Service: "example.org", Node: "only"},
 		)
 		for range 50 {
 			s.storeOffline("other", "busy@example.com", time.Second)

@@ -397,7 +397,7 @@ func (s *server) story(t *testing.T, site *site, way string) {
 	select {
 	case n := <-site.notices:
 		assert.Equal(t,
-			push.AffiliationNone{Account: account, Key: push.Key{Service: service, Node: "n1"}}, n)
+			push.AffiliationNone{Account: account, Service: service, Node: "n1"}, n)
 	case <-time.After(time.Minute):
 		t.Error("the notice has not arrived")
 	}

@@ -483,7 +483,7 @@ func (r *remote) callBack(e element) string {
 
 // connectHome returns a stream to home that has TLS, but is not authenticated.
 func (r *remote) connectHome() (*stream, error) {
-	conn, err := r.connect(r.ctx, target{SRV: net.SRV{Target: home + ".", Port: 5269}})
+	conn, err := r.connect(r.ctx, target{Target: home + ".", Port: 5269})
 	if err != nil {
 		return nil, err
 	}
@@ -527,7 +527,7 @@ func writeString(w io.Writer, s string) { _, _ = io.WriteString(w, s) }
 
 func notification(account, service string) *push.Notification {
 	return &push.Notification{
-		Account: account, Key: push.Key{Service: service, Node: "n1"}, Unread: 1,
+		Account: account, Service: service, Node: "n1", Unread: 1,
 	}
 }
 

@@ -44,7 +44,7 @@ func Push2Publisher(
 // a message with this body.
 func notification2(bodies ...string) *push.Notification {
 	n := &push.Notification{
-		Account: "juliet@" + Host, Key: push.Key{Service: Service, Node: push.Push2Node + "phone"},
+		Account: "juliet@" + Host, Service: Service, Node: push.Push2Node + "phone",
 		Class: push.ClassImportant, Count: 1, Try: 1,
 		Wishes: &wishes.Wishes{Push2: &wishes.Push2{
 			Client: wishes.NewSecret("c-phone"), Matches: []wishes.Match{{}},

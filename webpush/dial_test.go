@@ -36,7 +36,7 @@ func publish(ctx context.Context, t testing.TB, p *webpush.Publisher, iq string)
 	require.Nil(t, q.Refusal)
 	ev := q.Event.(push.PushEnable)
 	return p.Publish(ctx, &push.Notification{
-		Account: phone.Account, Key: push.Key{Service: ev.Service, Node: push.Push2Node + "x"},
+		Account: phone.Account, Service: ev.Service, Node: push.Push2Node + "x",
 		Class: push.ClassImportant, Wishes: ev.Wishes, Options: ev.Options,
 	})
 }

@@ -133,7 +133,7 @@ func TestSeveralNodes(t *testing.T) {
 	handle(t, c, message("m3"))
 	assert.Equal(t, 1, awaitSent(t, svc, 2).Count)
 	// The owner has decided all events when it answers a later one.
-	handle(t, c, push.PushDisable{Session: session(""), Key: push.Key{Service: "other.example"}})
+	handle(t, c, push.PushDisable{Session: session(""), Service: "other.example"})
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		for _, n := range nodes {
 			assert.Empty(c, waitingAccounts(t, n))
@@ -422,7 +422,7 @@ func comingBackTwice() []push.Event {
 	dnd := push.SessionPresence{Session: sleepingTablet, DoNotDisturb: true}
 	list := []push.Event{
 		push.SessionOpen{Session: sleepingTablet, Client: "tablet"},
-		push.PushEnable{Session: sleepingTablet, Key: push.Key{Service: phone.Service, Node: "n2"}},
+		push.PushEnable{Session: sleepingTablet, Service: phone.Service, Node: "n2"},
 		dnd,
 		push.HibernationStart{Session: sleepingTablet, InRoom: push.FactYes},
 	}
@@ -587,7 +587,7 @@ func TestHandleWhileClosing(t *testing.T) {
 		// Other events of an account without registrations may skip the log.
 		_, err := n.Handle(context.Background(), push.PushEnable{
 			Session: push.SessionID{Account: "juliet@example.com"},
-			Key:     push.Key{Service: "push.example.net"},
+			Service: "push.example.net",
 		})
 		got <- err
 	}()
@@ -655,7 +655,7 @@ func TestCloseWhilePinging(t *testing.T) {
 	n := join(t, restrictedConn(t), "a", acceptAll, func(c *Config) { c.Lease = time.Hour })
 	pings, err := n.conn.SubscribeSync(n.names.node("b", "here"))
 	require.NoError(t, err)
-	last := &partition.Heartbeat{Origin: partition.Origin{Node: "b", Incarnation: 1}}
+	last := &partition.Heartbeat{Node: "b", Incarnation: 1}
 	n.members.ReceiveHeartbeat(time.Now().Add(-time.Hour), last)
 	n.work.Go(n.pingSilent)
 	_, err = pings.NextMsg(time.Minute)

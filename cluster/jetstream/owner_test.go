@@ -180,13 +180,13 @@ func TestAdviceToAbsentNode(t *testing.T) {
 		c.Lease = time.Hour
 		c.Push.Resumption = resumption(func(push.SessionID, time.Duration) { advised.Store(true) })
 	})
-	b := partition.Heartbeat{Origin: partition.Origin{Node: "b", Incarnation: 1}, Version: 1}
+	b := partition.Heartbeat{Node: "b", Incarnation: 1, Version: 1}
 	n.receiveHeartbeat(&nats.Msg{Data: partition.Encode(partition.First, b)})
 	before := conn.Stats().OutMsgs
 	l := n.partitionOf(juliet)
 	l.run(func() {
-		l.advise(partition.Advice{Node: "b", Advice: push.Advice{Session: session("s1")}})
-		l.advise(partition.Advice{Node: "a", Advice: push.Advice{Session: session("s2")}})
+		l.advise(partition.Advice{Node: "b", Session: session("s1")})
+		l.advise(partition.Advice{Node: "a", Session: session("s2")})
 	})
 	const patience = 30 * time.Second // the owner gives up after a minute
 	assert.Eventually(t, advised.Load, patience, time.Millisecond, "node a waits for node b")

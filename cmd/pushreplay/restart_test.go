@@ -135,7 +135,7 @@ func TestWhyLateAfterRestart(t *testing.T) {
 		store := push.NewMemoryStore()
 		recording = recordProcess(t, store, false,
 			push.SessionOpen{Session: s},
-			push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n"}},
+			push.PushEnable{Session: s, Service: "push.example.net", Node: "n"},
 			push.SessionPresence{Session: s, DoNotDisturb: true},
 			push.HibernationStart{Session: s},
 			push.StanzaQueued{Session: s, Stanza: m1})

@@ -52,7 +52,7 @@ func recordResentMessage(t *testing.T, maxBytes int64) (files []*fileInMemory) {
 			handle(push.StanzaQueued{Session: s, Stanza: st})
 		}
 		handle(push.SessionOpen{Session: s, JID: juliet + "/phone"})
-		handle(push.PushEnable{Session: s, Key: push.Key{Service: "push.example.net", Node: "n"}})
+		handle(push.PushEnable{Session: s, Service: "push.example.net", Node: "n"})
 		handle(push.HibernationStart{Session: s})
 		for i := range 10 {
 			queue(fmt.Sprint("m", i), fmt.Sprint("o", i))

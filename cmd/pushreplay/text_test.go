@@ -31,7 +31,7 @@ func TestDescribeEvent(t *testing.T) {
 		{push.SessionRestored{Session: s, Bound: k, IsBound: true}, "a@b session s p/n"},
 		{push.SessionPresence{Session: s}, "a@b session s here"},
 		{push.SessionPresence{Session: s, Away: true}, "a@b session s away"},
-		{push.AffiliationNone{Account: "a@b", Key: push.Key{Service: "p"}}, "a@b p"},
+		{push.AffiliationNone{Account: "a@b", Service: "p"}, "a@b p"},
 		{push.Acknowledged{Session: s, IDs: []string{"1", "2"}}, "a@b session s 2 stanzas"},
 		{push.Offline{Account: "a@b", Stanza: held}, "a@b plain message held back from c@d m"},
 		{push.RoomMessage{Account: "a@b", Stanza: st}, "a@b 0 joined plain message m"},

@@ -28,7 +28,7 @@ func TestTryPolicy(t *testing.T) {
 			require.NoError(t, err)
 		}
 		raise(push.SessionOpen{Session: id, JID: id.Account + "/phone"})
-		raise(push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+		raise(push.PushEnable{Session: id, Service: "push.example.net", Node: "n1"})
 		raise(push.HibernationStart{Session: id})
 		for i := range 60 { // a message and a typing notification every ten seconds
 			raise(push.StanzaQueued{
@@ -137,7 +137,7 @@ func recordMessage(t *testing.T, typ push.MessageType) string {
 	for _, ev := range []push.Event{
 		push.PushEnable{
 			Session: push.SessionID{Account: juliet},
-			Key:     push.Key{Service: "push.example.net", Node: "n"},
+			Service: "push.example.net", Node: "n",
 		},
 		push.ArchiveAdded{Account: juliet, Stanza: push.Stanza{
 			ID: "m1", From: "garden@example.net/nurse", Kind: push.KindMessage, Type: typ,

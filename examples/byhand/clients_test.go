@@ -48,19 +48,19 @@ func TestIntegrationWithClients(t *testing.T) {
 		failure, hint string
 	}{
 		{},
-		{build: build{noSM: true}},
-		{build: build{noSM: true, refusesUnknownNode: true}},
-		{build: build{noResumption: true}},
-		{build: build{noTakeover: true}},
-		{build: build{noArchive: true}},
-		{build: build{mistake: textWithoutID}, failure: "a stanza has no ID"},
-		{build: build{mistake: textWithAttribute}, failure: "is the id attribute"},
-		{build: build{mistake: linkWithoutID}, hint: "a stanza has no ID"},
-		{build: build{mistake: fullJID}, failure: "open.* not its full JID"},
-		{build: build{mistake: fullJID, noArchive: true}, failure: "silent.* not its full JID"},
-		{build: build{mistake: alwaysArchived}, failure: "set ArchiveAdded.NotArchived"},
-		{build: build{mistake: unreportedCall}, failure: "even if a call is not archived"},
-		{build: build{mistake: lateLoss}, failure: "when the old connection"},
+		{noSM: true},
+		{noSM: true, refusesUnknownNode: true},
+		{noResumption: true},
+		{noTakeover: true},
+		{noArchive: true},
+		{mistake: textWithoutID, failure: "a stanza has no ID"},
+		{mistake: textWithAttribute, failure: "is the id attribute"},
+		{mistake: linkWithoutID, hint: "a stanza has no ID"},
+		{mistake: fullJID, failure: "open.* not its full JID"},
+		{mistake: fullJID, noArchive: true, failure: "silent.* not its full JID"},
+		{mistake: alwaysArchived, failure: "set ArchiveAdded.NotArchived"},
+		{mistake: unreportedCall, failure: "even if a call is not archived"},
+		{mistake: lateLoss, failure: "when the old connection"},
 	} {
 		t.Run(fmt.Sprintf("%+v", c.build), func(t *testing.T) {
 			c.failOnHints = c.hint == ""

@@ -72,7 +72,7 @@ func playNodes(ctx context.Context, t *timeline, c *demoCluster, n int) error {
 		return err
 	}
 	t.start = time.Now()
-	d := &nodesStory{script: script{ctx: ctx, timeline: t, slowdown: 1}}
+	d := &nodesStory{ctx: ctx, timeline: t, slowdown: 1}
 	d.play(c.nodes[0], c.nodes[1], c.nodes[n-1])
 	return d.err
 }

@@ -28,7 +28,7 @@ func TestPython(t *testing.T) {
 		require.Equal(t, 1, failed.ExitCode(), "%s", out)
 	}
 	require.Regexp(t, `\n\d+ of \d+ scenarios pass\n$`, string(out))
-	for _, basic := range strings.Fields("r01-bind r02-ack-delayed r03-hibernation r04-queued r06-archived r07-offline r08-groupchat r09-call r10-ping r12-unbinds") {
+	for basic := range strings.FieldsSeq("r01-bind r02-ack-delayed r03-hibernation r04-queued r06-archived r07-offline r08-groupchat r09-call r10-ping r12-unbinds") {
 		if !strings.Contains(string(out), "ok   "+basic+"\n") {
 			t.Errorf("%s: %s", basic, regexp.MustCompile("FAIL "+basic+".*").Find(out))
 		}

@@ -61,7 +61,7 @@ func TestGet(t *testing.T) {
 		if len(strings.Fields(string(out))) == 0 { // there are no commands; those are built below
 			do(dir, "build", m.path+"/...")
 		}
-		for _, c := range strings.Fields(string(out)) {
+		for c := range strings.FieldsSeq(string(out)) {
 			if !strings.Contains(c, "/internal/") {
 				commands = append(commands, c)
 			}

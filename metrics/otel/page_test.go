@@ -134,8 +134,8 @@ func TestPage(t *testing.T) {
 			},
 		})
 		for _, ev := range []push.Event{
-			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "n"}},
-			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Key: push.Key{Service: "push.example.net", Node: "gone"}},
+			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Service: "push.example.net", Node: "n"},
+			push.PushEnable{Session: push.SessionID{Account: "juliet@example.com"}, Service: "push.example.net", Node: "gone"},
 			push.Offline{Account: "juliet@example.com", Stanza: push.Stanza{ID: "m", Class: push.ClassImportant}},
 		} {
 			_, err := e.Handle(t.Context(), ev)

@@ -13,7 +13,7 @@ import (
 
 func cached(account string) []push.Registration {
 	return []push.Registration{{Account: account,
-		Key:     push.Key{Service: "push.example.net", Node: "n1"},
+		Service: "push.example.net", Node: "n1",
 		Options: []push.Field{{Var: "FORM_TYPE", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}}, {Var: "secret", Values: []string{"3f2a9c0d7be14e55"}}}}}
 }
 

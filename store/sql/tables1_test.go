@@ -16,11 +16,11 @@ func tables1() []push.Registration {
 		{Var: "several", Type: "text-multi", Values: []string{"one", "", "<three>"}},
 	}
 	return []push.Registration{
-		{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "yxs32uqsflafdk3iuqo"}, Options: options, Client: "a3d1f0c2", Enabled: at(1)},
-		{Account: "juliet@example.com", Key: push.Key{Service: "push.example.net"}, Enabled: at(2), Health: push.Health{Errors: 3, Refusals: 1, Succeeded: at(3)}},
-		{Account: "juliet@example.com", Key: push.Key{Service: "push.example.org", Node: "gone"},
+		{Account: "juliet@example.com", Service: "push.example.net", Node: "yxs32uqsflafdk3iuqo", Options: options, Client: "a3d1f0c2", Enabled: at(1)},
+		{Account: "juliet@example.com", Service: "push.example.net", Enabled: at(2), Health: push.Health{Errors: 3, Refusals: 1, Succeeded: at(3)}},
+		{Account: "juliet@example.com", Service: "push.example.org", Node: "gone",
 			Options: []push.Field{}, Enabled: at(4),
 			Health: push.Health{Errors: 1, Disabled: at(5), Cause: "item-not-found"}},
-		{Account: "ромео@пример.example", Key: push.Key{Service: "push.example.net", Node: "n'1\" 🔔"}, Options: options, Client: "клиент", Enabled: at(6)},
+		{Account: "ромео@пример.example", Service: "push.example.net", Node: "n'1\" 🔔", Options: options, Client: "клиент", Enabled: at(6)},
 	}
 }

@@ -39,8 +39,8 @@ func tables2() []push.Registration {
 		{Profile: wishes.MatchArchivedWithBody, Send: &wishes.WebPush{Public: public, Auth: wishes.NewSecret("fedcba9876543210"), Claims: []wishes.Claim{{Name: "sub", Value: "mailto:admin@example.com"}}}},
 	}}}
 	return []push.Registration{
-		{Account: "nurse@example.com", Key: push.Key{Service: "push.example.net", Node: "n1"}, Wishes: siskin, Client: "c1", Enabled: at(1)},
-		{Account: "nurse@example.com", Key: push.Key{Service: "push.example.net", Node: push.Push2Node + "device"}, Wishes: modern, Enabled: at(2), Health: push.Health{Errors: 2, Failing: at(3)}},
+		{Account: "nurse@example.com", Service: "push.example.net", Node: "n1", Wishes: siskin, Client: "c1", Enabled: at(1)},
+		{Account: "nurse@example.com", Service: "push.example.net", Node: push.Push2Node + "device", Wishes: modern, Enabled: at(2), Health: push.Health{Errors: 2, Failing: at(3)}},
 	}
 }
 

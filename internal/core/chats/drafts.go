@@ -87,10 +87,8 @@ func (l draftedList) follow(c Correction, draftFollows func() bool,
 // oldest.
 func (l draftedList) add(draft Correction, now unixtime.Seconds) draftedList {
 	if len(l) >= maxDrafted {
-		i := slices.IndexFunc(l, func(d draftedMessage) bool { return d.sender == draft.Sender })
-		if i < 0 {
-			i = 0
-		}
+		isOfSender := func(d draftedMessage) bool { return d.sender == draft.Sender }
+		i := max(slices.IndexFunc(l, isOfSender), 0)
 		l = slices.Delete(l, i, i+1)
 	}
 	added := draftedMessage{sender: draft.Sender, message: draft.Message, at: now, open: true}

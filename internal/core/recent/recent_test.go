@@ -100,7 +100,7 @@ func TestRetract(t *testing.T) {
 func TestCalls(t *testing.T) {
 	var l List
 	for _, callID := range []uint32{1, 3} {
-		l.Add(Entry{Hashes: Hashes{ID: 8, Chat: romeo, Message: callID}, Kind: KindCall}, limit)
+		l.Add(Entry{ID: 8, Chat: romeo, Message: callID, Kind: KindCall}, limit)
 	}
 	assert.Empty(t, l.Read(upTo(Hashes{Chat: romeo}), nil), "reading stops no call")
 	assert.Empty(t, slices.Collect(l.Calls(CallName{ID: 1, Callers: [2]uint32{tybalt}})))

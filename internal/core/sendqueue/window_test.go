@@ -17,7 +17,7 @@ type trial struct {
 }
 
 func newTrial(waiting int) *trial {
-	return &trial{window: window{base: 64, share: 1}, now: time.Unix(1, 0), waiting: waiting}
+	return &trial{base: 64, share: 1, now: time.Unix(1, 0), waiting: waiting}
 }
 
 // rounds runs a round for each time of a reply, and returns the slots after

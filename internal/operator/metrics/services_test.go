@@ -38,7 +38,7 @@ func TestServicesThatFail(t *testing.T) {
 	s, now := Services{Max: 2}, time.Unix(1e9, 0)
 	reply := func(i int, service string, o push.Outcome) string {
 		return s.Replied(now,
-			&push.Notification{Account: fmt.Sprint(i), Key: push.Key{Service: service}}, o)
+			&push.Notification{Account: fmt.Sprint(i), Service: service}, o)
 	}
 	refused := func(name string) int { return s.Now(now, nil, new(Waiting))[name].Refused }
 	for range 10 {

@@ -88,7 +88,7 @@ func TestBarrier(t *testing.T) {
 
 func newQueue(t *testing.T, busy *atomic.Int64) *Queue {
 	return &Queue{
-		Func:    Func{Name: "Host.Func", MaxHanging: 8},
+		Name: "Host.Func", MaxHanging: 8,
 		Context: t.Context(),
 		Limit:   time.Second,
 		Busy:    func(delta int) { busy.Add(int64(delta)) },

@@ -40,7 +40,7 @@ func (ts *tasks) order() string {
 }
 
 func newTasks(maxLate int) *tasks {
-	return &tasks{Line: Line{Slots: 1, MaxLate: maxLate}, byName: make(map[string]*Task)}
+	return &tasks{Slots: 1, MaxLate: maxLate, byName: make(map[string]*Task)}
 }
 
 func TestCallsGoFirst(t *testing.T) {

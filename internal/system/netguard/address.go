@@ -39,7 +39,7 @@ var nat64Prefix = netip.MustParsePrefix("64:ff9b::/96")
 // special-purpose addresses (RFC 6890). Others are IPv6 networks for gateways
 // to IPv4. Their addresses contain an IPv4 address, which could be private.
 var specialNetworks = func() (list []netip.Prefix) {
-	for _, s := range strings.Fields(`
+	for s := range strings.FieldsSeq(`
 		0.0.0.0/8 100.64.0.0/10 192.0.0.0/24 192.0.2.0/24 192.88.99.0/24
 		198.18.0.0/15 198.51.100.0/24 203.0.113.0/24 240.0.0.0/4
 		64:ff9b:1::/48 100::/64 2001::/23 2001:db8::/32 2002::/16 3fff::/20

@@ -60,7 +60,7 @@ func TestContactMemoryIsBounded(t *testing.T) {
 	const account = "juliet@example.com"
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	a := inside.NewAccount(account, nil, []Registration{
-		{Account: account, Key: Key{Service: "push.example.net", Node: "n1"},
+		{Account: account, Service: "push.example.net", Node: "n1",
 			Wishes: &wishes.Wishes{IgnoreUnknown: true}},
 	})
 	size := func(n int) int {

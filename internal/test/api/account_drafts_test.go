@@ -16,7 +16,7 @@ import (
 func TestDraftsAreBounded(t *testing.T) {
 	f := Facts{Now: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}
 	a := inside.NewAccount(juliet, nil, []Registration{
-		{Account: juliet, Key: Key{Service: "push.example.net", Node: "n1"}},
+		{Account: juliet, Service: "push.example.net", Node: "n1"},
 	})
 	correct := func(from, target string, isDraft bool) (d Decision) {
 		st := Stanza{

@@ -50,7 +50,7 @@ func asStored(t *testing.T) (inside.Account, time.Time) {
 	phone, laptop := push.SessionID{Account: account, ID: "s1"},
 		push.SessionID{Account: account, ID: "s2"}
 	do(push.SessionOpen{Session: phone, JID: account + "/phone"})
-	do(push.PushEnable{Session: phone, Key: push.Key{Service: "push.example.net", Node: "n1"}})
+	do(push.PushEnable{Session: phone, Service: "push.example.net", Node: "n1"})
 	do(push.SessionOpen{Session: laptop, JID: account + "/laptop"})
 	do(push.SessionPresence{Session: laptop, Away: true})
 	do(push.HibernationStart{Session: phone})

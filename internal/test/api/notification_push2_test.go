@@ -894,7 +894,7 @@ func TestCarriedIsBounded(t *testing.T) {
 		Account: juliet, Key: phone2, Wishes: notification2(k.webPush()).Wishes,
 	}
 	plain := Registration{
-		Account: juliet, Key: Key{Service: "push.example.net", Node: "n1"},
+		Account: juliet, Service: "push.example.net", Node: "n1",
 	}
 	a := inside.NewAccount(juliet, nil, []Registration{reg, plain})
 	var d Decision
@@ -977,11 +977,10 @@ func TestContactIsMissing(t *testing.T) {
 		require.NoError(t, err)
 		for range 2 {
 			_, err = e.Handle(t.Context(),
-				PushEnable{Session: device, Key: Key{
-					Service: "push.example.net", Node: Push2Node,
-				}, Wishes: &wishes.Wishes{Push2: &wishes.Push2{
-					Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: c.send}},
-				}}})
+				PushEnable{Session: device,
+					Service: "push.example.net", Node: Push2Node, Wishes: &wishes.Wishes{Push2: &wishes.Push2{
+						Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: c.send}},
+					}}})
 			assert.Equal(t, c.missing, errors.Is(err, ErrMisuse), "%q: %v", c.contact, err)
 		}
 		warnings := 0

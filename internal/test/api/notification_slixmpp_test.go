@@ -93,7 +93,7 @@ func TestParseWithSlixmpp(t *testing.T) {
 		Options *form  `json:"options"`
 	}
 	const hostile = `"'<>& ]]> é 📱`
-	plain := &push.Notification{Key: push.Key{Service: "push.example.net", Node: hostile}}
+	plain := &push.Notification{Service: "push.example.net", Node: hostile}
 	odd := full()
 	odd.Node, odd.Body, odd.Options[1].Values = hostile, hostile, []string{hostile}
 	odd.Options = append(odd.Options,
@@ -106,10 +106,8 @@ func TestParseWithSlixmpp(t *testing.T) {
 			json.NewEncoder(&in).Encode(strings.Replace(string(iq), "<iq",
 				`<iq xmlns="jabber:client"`, 1)))
 		tokens, err := xml.Marshal(push.PublishIQ{
-			IQ: stanza.IQ{
-				ID: "i1", From: jid.MustParse("example.com"), To: jid.MustParse(n.Service),
-				XMLName: xml.Name{Space: stanza.NSClient, Local: "iq"},
-			}, Notification: n,
+			ID: "i1", From: jid.MustParse("example.com"), To: jid.MustParse(n.Service),
+			XMLName: xml.Name{Space: stanza.NSClient, Local: "iq"}, Notification: n,
 		})
 		require.NoError(t, err)
 		require.NoError(t,

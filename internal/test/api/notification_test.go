@@ -22,7 +22,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"mellium.im/xmlstream"
 	"mellium.im/xmpp/jid"
-	"mellium.im/xmpp/stanza"
 
 	. "github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/test/testenv"
@@ -47,10 +46,10 @@ var (
 func full() *Notification {
 	return &Notification{
 		Account: "juliet@example.com",
-		Key:     Key{Service: "push.example.net", Node: "yxs32uqsflafdk3iuqo"},
-		Unread:  3,
-		Sender:  "romeo@example.org/orchard",
-		Body:    "Wherefore art thou?",
+		Service: "push.example.net", Node: "yxs32uqsflafdk3iuqo",
+		Unread: 3,
+		Sender: "romeo@example.org/orchard",
+		Body:   "Wherefore art thou?",
 		Options: []Field{
 			{Var: "FORM_TYPE", Type: "hidden", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}},
 			{Var: "secret", Values: []string{"eruio234vzxc2kla-91"}},
@@ -84,7 +83,7 @@ func sameDocument(t testing.TB, n *Notification, id string) {
 	require.NoError(t, err)
 	bytes := n.AppendStanza(nil, "example.com", id)
 	tokens, err := xml.Marshal(PublishIQ{
-		IQ: stanza.IQ{ID: id, From: jid.MustParse("example.com"), To: to}, Notification: n,
+		ID: id, From: jid.MustParse("example.com"), To: to, Notification: n,
 	})
 	require.NoError(t, err)
 	require.Equal(t, canonical(t, bytes), canonical(t, tokens))
@@ -102,7 +101,7 @@ func FuzzPublish(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, id, node, sender, body, name, value string, unread int) {
 		n := &Notification{
-			Key: Key{Service: "push.example.net", Node: node}, Unread: unread, Sender: sender,
+			Service: "push.example.net", Node: node, Unread: unread, Sender: sender,
 			Body: body,
 			Options: []Field{
 				{Var: name, Type: value, Values: []string{value, "", name}},
@@ -168,7 +167,7 @@ func said(s string) string {
 }
 
 func TestPublishWithoutOptions(t *testing.T) {
-	n := &Notification{Key: Key{Service: "push.example.net"}}
+	n := &Notification{Service: "push.example.net"}
 	sameDocument(t, n, "i1")
 	assert.NotContains(t, string(n.AppendStanza(nil, "example.com", "i1")), "publish-options")
 	sameDocument(t, full(), "i1")
@@ -237,10 +236,8 @@ func BenchmarkPublish(b *testing.B) {
 	})
 	b.Run("encoding=tokens", func(b *testing.B) {
 		iq := PublishIQ{
-			IQ: stanza.IQ{
-				ID: "CMTNBVKPNYZKVY5FWMWFNPBLRG", From: jid.MustParse("example.com"),
-				To: jid.MustParse("push.example.net"),
-			}, Notification: n,
+			ID: "CMTNBVKPNYZKVY5FWMWFNPBLRG", From: jid.MustParse("example.com"),
+			To: jid.MustParse("push.example.net"), Notification: n,
 		}
 		b.ReportAllocs()
 		for b.Loop() {
@@ -289,7 +286,7 @@ var sealKey = []byte("hunter2-16bytes!")
 
 func sealing(carried ...Stanza) *Notification {
 	n := &Notification{
-		Account: "juliet@example.com", Key: Key{Service: "push.example.net", Node: "n1"},
+		Account: "juliet@example.com", Service: "push.example.net", Node: "n1",
 		Unread: 7,
 		Wishes: &wishes.Wishes{
 			Priority: true, Encryption: &wishes.Encryption{
@@ -708,7 +705,7 @@ func TestEncryptedPayloadOfReply(t *testing.T) {
 // TestPendingSubscriptions checks that both encodings contain the number of
 // subscription requests, if the host counts them.
 func TestPendingSubscriptions(t *testing.T) {
-	n := &Notification{Key: Key{Service: "push.example.net", Node: "n1"}, Unread: 2, Pending: 3}
+	n := &Notification{Service: "push.example.net", Node: "n1", Unread: 2, Pending: 3}
 	for _, text := range []string{string(n.AppendStanza(nil, "example.com", "1")), marshal(t, n)} {
 		assert.Contains(t, text, `pending-subscription-count`)
 		assert.Contains(t, text, `>3</value>`)

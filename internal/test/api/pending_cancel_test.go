@@ -55,7 +55,7 @@ func phoneAccount(now time.Time) (inside.Account, SessionID) {
 	a := inside.NewAccount(juliet, nil, nil)
 	s := SessionID{Account: juliet, ID: "s1"}
 	a.Handle(SessionOpen{Session: s}, Facts{Now: now}, nil)
-	a.Handle(PushEnable{Session: s, Key: Key{Service: "push.example.net"}}, Facts{Now: now}, nil)
+	a.Handle(PushEnable{Session: s, Service: "push.example.net"}, Facts{Now: now}, nil)
 	return a, s
 }
 

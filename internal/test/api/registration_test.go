@@ -19,7 +19,7 @@ import (
 
 func reg(service, node string, age time.Duration) Registration {
 	return Registration{
-		Account: juliet, Key: Key{Service: service, Node: node}, Client: "c",
+		Account: juliet, Service: service, Node: node, Client: "c",
 		Enabled: newYear.Add(-age),
 		Options: []Field{{Var: "secret", Type: "hidden", Values: []string{"x"}}},
 	}

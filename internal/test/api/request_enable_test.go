@@ -199,7 +199,7 @@ func TestEnableRequestsOfClients(t *testing.T) {
 		q, err := ParseRequest(device,
 			[]byte(`<iq type="set" id="x"><disable xmlns="urn:xmpp:push2:0"/></iq>`))
 		require.NoError(t, err)
-		assert.Equal(t, PushDisable{Session: device, Key: Key{Node: Push2Node}},
+		assert.Equal(t, PushDisable{Session: device, Node: Push2Node},
 			q.Event)
 	})
 }

@@ -140,7 +140,7 @@ func TestAnswersContainMention(t *testing.T) {
 		st.Body = body
 		var d Decision
 		a.Handle(RoomMessage{Account: juliet, Stanza: st}, Facts{Now: newYear}, &d)
-		want := ChatAnswer{Chat: room, ChatInfo: ChatInfo{Mentioned: mentioned}}
+		want := ChatAnswer{Chat: room, Mentioned: mentioned}
 		assert.Equal(t, []ChatAnswer{want}, d.Answers.Chats, body)
 	}
 }
@@ -162,7 +162,7 @@ func TestMentionWithOnlyAClass(t *testing.T) {
 		"with the server's answer": {"", ChatInfo{Guest: true, Mentioned: FactNo}, false},
 	} {
 		a := inside.NewAccount(juliet, nil, []Registration{
-			{Account: juliet, Key: Key{Service: "push.example.net", Node: "n1"}},
+			{Account: juliet, Service: "push.example.net", Node: "n1"},
 		})
 		c.info.Nick = "jul"
 		st := Stanza{

@@ -269,7 +269,7 @@ func TestStoreKeepsAccountSpelling(t *testing.T) {
 	const anna = "Anna@Example.com"
 	ctx, chats, store := t.Context(), &chatsOf{}, NewMemoryStore()
 	_, err := store.Enable(ctx,
-		Registration{Account: anna, Key: Key{Service: "push.example.net", Node: "n"}}, 0)
+		Registration{Account: anna, Service: "push.example.net", Node: "n"}, 0)
 	require.NoError(t, err)
 	published := make(chan string, 9)
 	e, err := New(Config{Host: "example.com", Store: store, Chats: chats,

@@ -49,7 +49,7 @@ func TestMemoryStoreReleasesMemory(t *testing.T) {
 func usualRegistration(account int, node string) Registration {
 	return Registration{
 		Account: fmt.Sprintf("user%07d@example.com", account),
-		Key:     Key{Service: "push.example.net", Node: node},
+		Service: "push.example.net", Node: node,
 		Options: []Field{
 			{Var: "FORM_TYPE", Type: "hidden", Values: []string{"http://jabber.org/protocol/pubsub#publish-options"}},
 			{Var: "secret", Values: []string{"3f2a9c0d7be14e55"}},

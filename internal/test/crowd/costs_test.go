@@ -52,7 +52,7 @@ func measureEvents(t *testing.T, n int) {
 		for phone := range n {
 			s := push.SessionID{Account: User(phone), ID: "s1"}
 			raise(push.SessionOpen{Session: s})
-			raise(push.PushEnable{Session: s, Key: push.Key{Service: Service, Node: Token(phone)}})
+			raise(push.PushEnable{Session: s, Service: Service, Node: Token(phone)})
 			raise(push.HibernationStart{Session: s})
 		}
 	})

@@ -305,7 +305,7 @@ func TestDeviceOfTheOldProcessRings(t *testing.T) {
 			s.archived(romeo, "1"))
 		tablet := push.SessionID{Account: juliet, ID: "tablet"}
 		old.raise(push.SessionOpen{Session: tablet, JID: juliet + "/tablet"},
-			push.PushEnable{Session: tablet, Key: push.Key{Service: phoneKey.Service, Node: "tablet"}})
+			push.PushEnable{Session: tablet, Service: phoneKey.Service, Node: "tablet"})
 		old.stop()
 		s.published(time.Minute)
 		next.raise(s.archived(romeo, "2"))

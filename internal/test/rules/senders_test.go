@@ -117,8 +117,8 @@ func newFeud(t *testing.T, seed uint64) *feud {
 	f.handle(push.SessionOpen{Session: f.phone})
 	f.handle(push.PushEnable{
 		Session: f.phone,
-		Key:     push.Key{Service: "push.example.net", Node: "n1"},
-		Wishes:  oneOf(f, phoneWishes...),
+		Service: "push.example.net", Node: "n1",
+		Wishes: oneOf(f, phoneWishes...),
 	})
 	switch f.state {
 	case "closed":

@@ -48,7 +48,7 @@ func hibernationCost(t *testing.T, n int, isDown bool) (took time.Duration) {
 		logIn := func(name string) push.SessionID {
 			id := push.SessionID{Account: juliet, ID: name}
 			raise(push.SessionOpen{Session: id, JID: juliet + "/" + name})
-			raise(push.PushEnable{Session: id, Key: push.Key{Service: "p.example.net", Node: name}})
+			raise(push.PushEnable{Session: id, Service: "p.example.net", Node: name})
 			return id
 		}
 		raise(push.SessionClose{Session: logIn("phone")})

@@ -330,10 +330,8 @@ func isPreparedResource(s string) bool {
 
 // Bare returns a JID without its resource.
 func Bare(s string) string {
-	if i := strings.IndexByte(s, '/'); i >= 0 {
-		return s[:i]
-	}
-	return s
+	bare, _, _ := strings.Cut(s, "/")
+	return bare
 }
 
 // Resource returns the resource of a JID, or "".

@@ -60,7 +60,7 @@ func Parse(data []byte) *Reader { return &Reader{Limit: MaxBytes, data: data, ha
 
 // ParseString is like Parse, but does not copy the text.
 func ParseString(text string) *Reader {
-	return &Reader{Limit: MaxBytes, scanner: scanner{src: text}, hasData: true}
+	return &Reader{Limit: MaxBytes, src: text, hasData: true}
 }
 
 // New returns a Reader for tokens that begin with a stanza. The Reader does not

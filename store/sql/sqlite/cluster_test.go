@@ -24,7 +24,7 @@ import (
 
 var phone = push.Registration{
 	Account: "juliet@example.com",
-	Key:     push.Key{Service: "push.example.net", Node: "phone"},
+	Service: "push.example.net", Node: "phone",
 	Options: []push.Field{{Var: "secret", Values: []string{"s3cret"}}},
 	Enabled: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC),
 }

@@ -23,7 +23,7 @@ func (w *world) visit(device string, enables bool) {
 	s := push.SessionID{Account: juliet, ID: device}
 	w.raise(push.SessionOpen{Session: s, JID: juliet + "/" + device})
 	if enables {
-		w.raise(push.PushEnable{Session: s, Key: push.Key{Service: phone.Service, Node: device}})
+		w.raise(push.PushEnable{Session: s, Service: phone.Service, Node: device})
 	}
 	w.raise(push.SessionClose{Session: s})
 	w.decided()

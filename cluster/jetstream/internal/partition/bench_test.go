@@ -126,7 +126,7 @@ func newOwnerBench(b *testing.B, isAsleep bool) *ownerBench {
 	phone := func(a string) push.SessionID { return push.SessionID{Account: a, ID: "phone"} }
 	o.forAll(nodeB, func(a string) push.Event { return push.SessionOpen{Session: phone(a)} })
 	o.forAll(nodeB, func(a string) push.Event {
-		return push.PushEnable{Session: phone(a), Key: push.Key{Service: "push.example.net", Node: a}}
+		return push.PushEnable{Session: phone(a), Service: "push.example.net", Node: a}
 	})
 	o.forAll(nodeA, func(a string) push.Event {
 		return push.SessionOpen{Session: push.SessionID{Account: a, ID: "laptop"}}

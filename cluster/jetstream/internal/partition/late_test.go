@@ -18,13 +18,13 @@ func TestLateRemoval(t *testing.T) {
 	phone := push.Key{Service: "push.example.net", Node: "n1"}
 	began := time.Unix(1e9, 0)
 	for removal, left := range map[push.Event]int{
-		push.AccountRemoved{Account: id.Account}:                             1,
-		push.PushDisable{Session: id, Key: push.Key{Service: phone.Service}}: 1,
-		push.AffiliationNone{Account: id.Account, Key: phone}:                2,
+		push.AccountRemoved{Account: id.Account}:              1,
+		push.PushDisable{Session: id, Service: phone.Service}: 1,
+		push.AffiliationNone{Account: id.Account, Key: phone}: 2,
 	} {
 		s := New(nil, nil)
 		for i, ev := range []push.Event{
-			push.PushEnable{Session: id, Key: push.Key{Service: phone.Service, Node: "n2"}},
+			push.PushEnable{Session: id, Service: phone.Service, Node: "n2"},
 			push.PushEnable{Session: id, Key: phone},
 			push.PushEnable{Session: id, Key: phone},
 			Vetted{removal, &Vetoes{Requested: began.Add(time.Minute)}},
@@ -51,7 +51,7 @@ func TestRemovalAfterStall(t *testing.T) {
 	for waited, left := range map[time.Duration]int{0: 0, lateAfter - 1: 0, lateAfter: 1} {
 		s := New(nil, nil)
 		s.Advance(at(time.Minute), new(Out))
-		logAt(s, push.PushEnable{Session: id, Key: push.Key{Service: "example.org"}}, 0, 0)
+		logAt(s, push.PushEnable{Session: id, Service: "example.org"}, 0, 0)
 		logAt(s, push.AccountRemoved{Account: id.Account}, 0, waited)
 		assert.Len(t, s.Registrations(id.Account), left, waited)
 	}
@@ -67,7 +67,7 @@ func TestOwnMessageAfterStall(t *testing.T) {
 	for waited, unread := range map[time.Duration]int{0: 0, lateAfter: 1} {
 		s := New(nil, nil)
 		s.Advance(at(time.Minute), new(Out))
-		logAt(s, push.PushEnable{Session: id, Key: push.Key{Service: "example.org"}}, 0, 0)
+		logAt(s, push.PushEnable{Session: id, Service: "example.org"}, 0, 0)
 		logAt(s, fromRomeo("m1"), 0, 0)
 		logAt(s, push.ArchiveAdded{Account: id.Account, Stanza: own}, 0, waited)
 		assert.Equal(t, unread, s.Inspect(id.Account).Registrations[0].Unread, waited)

@@ -211,7 +211,7 @@ func (s *outageStory) play(steps string) {
 			}
 		case verb == "login":
 			s.raise(n, eventOfStep("open", id))
-			s.raise(n, push.PushEnable{Session: id, Key: push.Key{Service: "push.example.net"}})
+			s.raise(n, push.PushEnable{Session: id, Service: "push.example.net"})
 		case verb == "move":
 			s.raise(s.nodes["b"], eventOfStep("resume", id))
 		case unlogged:

@@ -18,7 +18,7 @@ import (
 func TestLogKeepsServiceThatIsNotAllowed(t *testing.T) {
 	const account = "juliet@example.com"
 	events := []push.Event{
-		push.PushEnable{Session: push.SessionID{Account: account}, Key: push.Key{Service: "a.example"}},
+		push.PushEnable{Session: push.SessionID{Account: account}, Service: "a.example"},
 		push.Ping{Account: account},
 	}
 	s := New(&push.Policy{AllowedServices: "b.example"}, nil)
@@ -39,7 +39,7 @@ func TestAlone(t *testing.T) {
 	s := New(&push.Policy{WakeForAll: true}, nil)
 	var out Out
 	note := Alone{
-		AccountRemoved: push.AccountRemoved{Account: juliet}, Told: []Notified{{k, []string{"m1"}}},
+		Account: juliet, Told: []Notified{{k, []string{"m1"}}},
 	}
 	m := &Batch{Origin: Origin{"a", 1}, Number: 1, Events: []push.Event{
 		push.PushEnable{Session: push.SessionID{Account: juliet}, Key: k}, note,

@@ -20,7 +20,7 @@ func TestSnapshotDropsEarlierTexts(t *testing.T) {
 			Room: "verona@rooms.example.net", Allow: wishes.RoomMentioned, Nick: "Jule",
 		}
 		s.happens(nodeB, push.PushEnable{
-			Session: julietsPhone, Key: push.Key{Service: "push.example.net"},
+			Session: julietsPhone, Service: "push.example.net",
 			Wishes: &wishes.Wishes{Groupchat: true, Rooms: []wishes.Room{room}},
 		})
 		for _, name := range []string{"Jule", "Nurse"} {

@@ -63,9 +63,7 @@ func (d *srv) serve(c net.Conn) {
 		}
 		q := m.Questions[0]
 		reply := dnsmessage.Message{
-			Header: dnsmessage.Header{
-				ID: m.ID, Response: true, RCode: dnsmessage.RCodeNameError,
-			},
+			ID: m.ID, Response: true, RCode: dnsmessage.RCodeNameError,
 			Questions: m.Questions,
 		}
 		d.mu.Lock()

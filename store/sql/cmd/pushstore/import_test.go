@@ -120,7 +120,7 @@ func testImport(t *testing.T, database string) {
 	require.NoError(t, err)
 	before := list()
 	r := push.Registration{
-		Account: "juliet@example.com", Key: push.Key{Service: "push.example.net", Node: "n1"},
+		Account: "juliet@example.com", Service: "push.example.net", Node: "n1",
 		Enabled: time.Unix(1e9, 0),
 	}
 	require.NoError(t, s.Import(t.Context(), []push.Registration{r}))
@@ -587,7 +587,7 @@ func TestImportSnikketListAgain(t *testing.T) {
 	t.Setenv("PUSH_DATABASE", database)
 	_, err := store(t, database).Enable(t.Context(), push.Registration{
 		Account: juliet,
-		Key:     push.Key{Service: "push-ios.snikket.net", Node: "earlier"},
+		Service: "push-ios.snikket.net", Node: "earlier",
 		Enabled: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC),
 		Wishes: &wishes.Wishes{
 			Groupchat: true, Rooms: []wishes.Room{{Room: room, Allow: wishes.RoomAlways}},

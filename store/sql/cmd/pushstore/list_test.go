@@ -27,7 +27,7 @@ func TestDeviceByToken(t *testing.T) {
 	database := filepath.Join(t.TempDir(), "push.db")
 	s := store(t, database)
 	for _, node := range []string{first, similar, other} {
-		r := push.Registration{Account: juliet, Key: push.Key{Service: service, Node: node}}
+		r := push.Registration{Account: juliet, Service: service, Node: node}
 		_, err := s.Enable(t.Context(), r, 0)
 		require.NoError(t, err)
 	}

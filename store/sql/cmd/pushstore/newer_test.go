@@ -24,7 +24,7 @@ type site struct {
 // enable enables a device some days ago, with a secret.
 func (s site) enable(node, secret string, daysAgo int) {
 	_, err := s.store.Enable(s.Context(), push.Registration{
-		Account: juliet, Key: push.Key{Service: "push.example.net", Node: node},
+		Account: juliet, Service: "push.example.net", Node: node,
 		Options: []push.Field{{Var: "secret", Values: []string{secret}}},
 		Enabled: time.Now().AddDate(0, 0, -daysAgo),
 	}, 0)

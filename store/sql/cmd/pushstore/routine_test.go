@@ -420,7 +420,7 @@ func (d *deployment) startServer(t *testing.T) {
 	}
 	enable := push.PushEnable{
 		Session: push.SessionID{Account: juliet, ID: "laptop"},
-		Key:     push.Key{Service: "push.example.net", Node: "n1"},
+		Service: "push.example.net", Node: "n1",
 	}
 	d.handle(t, enable)
 	d.assertPhonesRing(t, 0, "at the start")

@@ -74,7 +74,7 @@ func testAdministration(t *testing.T, d, other database) {
 	for i := range all {
 		all[i] = push.Registration{
 			Account: fmt.Sprintf("user%03d@example.com", i),
-			Key:     push.Key{Service: fmt.Sprintf("push%d.example.net", i%2), Node: "n1"},
+			Service: fmt.Sprintf("push%d.example.net", i%2), Node: "n1",
 			Enabled: start,
 			Health:  push.Health{Succeeded: start.Add(time.Duration(i) * time.Hour)},
 		}
