@@ -98,12 +98,15 @@ func (w *countsWorld) each(event func(account string) Event) {
 
 func (w *countsWorld) open(device string) {
 	w.each(func(account string) Event {
-		return SessionOpen{Session: SessionID{account, device}, JID: account + "/" + device}
+		id := SessionID{Account: account, ID: device}
+		return SessionOpen{Session: id, JID: account + "/" + device}
 	})
 }
 
 func (w *countsWorld) close(device string) {
-	w.each(func(account string) Event { return SessionClose{Session: SessionID{account, device}} })
+	w.each(func(account string) Event {
+		return SessionClose{Session: SessionID{Account: account, ID: device}}
+	})
 }
 
 // visit lets a device log in and out, without enabling push.
