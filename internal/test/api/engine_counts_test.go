@@ -373,6 +373,29 @@ func TestCountedMessageAlertsOnce(t *testing.T) {
 	})
 }
 
+// A message rings a minute after the logout, and the server restarts. The phone
+// then gets the message, but is slow to acknowledge it.
+func TestRestartSoonAfterLogoutRepeatsNoAlert(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCountsWorld(t, 1, 1, true)
+		w.open("phone")
+		w.observe()
+		w.close("phone")
+		synctest.Sleep(time.Minute)
+		w.write()
+		synctest.Sleep(5 * time.Second)
+		require.NotEmpty(t, w.phones.Take())
+		require.NoError(t, w.Close(t.Context()))
+
+		w.Engine = newEngine(t, Config{Store: w.store, Publisher: &w.phones})
+		w.open("phone")
+		session := SessionID{Account: w.users[0], ID: "phone"}
+		handle(t, w.Engine, AckDelayed{Session: session, Stanzas: []Stanza{message(w.lastText)}})
+		synctest.Sleep(time.Minute)
+		assert.Empty(t, w.phones.Take())
+	})
+}
+
 // The phone logs in, but its connection ends before it has got the message.
 func TestCountedMessageAlertsAgainAfterAFailedLogin(t *testing.T) {
 	for _, isRead := range []bool{false, true} {
