@@ -153,9 +153,11 @@ func TestImportAndExport(t *testing.T) {
 	now := time.Now().UTC().Truncate(time.Second)
 	for i := range accounts {
 		for d := range 1 + i%3 {
-			r := push.Registration{Account: userAccount(i),
-				Service: "push.example.net", Node: fmt.Sprint("n", d), Client: fmt.Sprint("c", d), Enabled: now,
-				Options: []push.Field{{Var: "secret", Values: []string{fmt.Sprint("s", i)}}}}
+			r := push.Registration{
+				Account: userAccount(i), Service: "push.example.net", Node: fmt.Sprint("n", d),
+				Client: fmt.Sprint("c", d), Enabled: now,
+				Options: []push.Field{{Var: "secret", Values: []string{fmt.Sprint("s", i)}}},
+			}
 			_, err := old.Enable(t.Context(), r, 0)
 			require.NoError(t, err)
 		}

@@ -276,10 +276,11 @@ func TestFromDatabaseToClusterAndBack(t *testing.T) {
 			for i := range accounts {
 				a := fmt.Sprintf("user%d@example.com", i)
 				for d := range 2 {
-					_, err := before.Enable(ctx,
-						push.Registration{Account: a,
-							Service: "push.example.net", Node: fmt.Sprint("n", d), Client: "c", Enabled: now,
-							Options: []push.Field{{Var: "secret", Values: []string{a}}}}, 0)
+					_, err := before.Enable(ctx, push.Registration{
+						Account: a, Service: "push.example.net", Node: fmt.Sprint("n", d),
+						Client: "c", Enabled: now,
+						Options: []push.Field{{Var: "secret", Values: []string{a}}},
+					}, 0)
 					require.NoError(t, err)
 				}
 			}

@@ -976,11 +976,12 @@ func TestContactIsMissing(t *testing.T) {
 			SessionOpen{Session: device, JID: device.Account + "/phone"})
 		require.NoError(t, err)
 		for range 2 {
-			_, err = e.Handle(t.Context(),
-				PushEnable{Session: device,
-					Service: "push.example.net", Node: Push2Node, Wishes: &wishes.Wishes{Push2: &wishes.Push2{
-						Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: c.send}},
-					}}})
+			_, err = e.Handle(t.Context(), PushEnable{
+				Session: device, Service: "push.example.net", Node: Push2Node,
+				Wishes: &wishes.Wishes{Push2: &wishes.Push2{
+					Client: wishes.NewSecret("c"), Matches: []wishes.Match{{Send: c.send}},
+				}},
+			})
 			assert.Equal(t, c.missing, errors.Is(err, ErrMisuse), "%q: %v", c.contact, err)
 		}
 		warnings := 0
