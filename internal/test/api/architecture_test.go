@@ -70,18 +70,22 @@ func testCore(t *testing.T) {
 // testLayers checks that each package of internal has a known place, and that
 // a layer imports no later one.
 func testLayers(t *testing.T) {
-	// Package push has the place "", and counts as one more layer.
+	// The public packages have the place "", and count as one more layer.
 	layers := []string{"base", "wire", "core", "shell", "system", "", "operator"}
 	places := append([]string{"inside", "test"}, layers...)
 	placeOf := func(importPath string) string {
-		place, _, _ := strings.Cut(strings.TrimPrefix(importPath, internalPath), "/")
-		if importPath == rootPath {
+		if importPath == rootPath+"/wishes" { // public, but wire and core need its types
+			return "wire"
+		}
+		rest, isInternal := strings.CutPrefix(importPath, internalPath)
+		if !isInternal {
 			return ""
 		}
+		place, _, _ := strings.Cut(rest, "/")
 		return place
 	}
 	const format = `-f={{.ImportPath}} {{join .Imports " "}}`
-	for _, line := range goList(t, format, internalPath+"...") {
+	for _, line := range goList(t, format, rootPath, internalPath+"...") {
 		names := strings.Fields(line)
 		name, imports := names[0], names[1:]
 		if placeOf(name) == "release" { // a module of its own
@@ -93,7 +97,10 @@ func testLayers(t *testing.T) {
 			continue
 		}
 		for _, other := range imports {
-			isOurs := other == rootPath || strings.HasPrefix(other, internalPath)
+			if name == rootPath && other == internalPath+"inside/door" {
+				continue
+			}
+			isOurs := strings.HasPrefix(other+"/", rootPath+"/")
 			if isOurs && !slices.Contains(layers[:own+1], placeOf(other)) {
 				t.Errorf("%s imports %s", name, other)
 			}

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/base/setting"
 	"github.com/xmpp-push/push/internal/base/words"
-	"github.com/xmpp-push/push/internal/operator/setting"
 	"github.com/xmpp-push/push/internal/wire/addr"
 	"github.com/xmpp-push/push/store/sql"
 )
