@@ -115,6 +115,8 @@ type world struct {
 	servers [3]*server
 	stop    func()
 	alerts  atomic.Int64
+	// stopsInTurn lets each NATS server stop together with its node.
+	stopsInTurn bool
 }
 
 // start starts new servers. Their folders contain the backup, unless it is nil.
@@ -168,9 +170,11 @@ func (w *world) stopServers() {
 	defer cancel()
 	for _, s := range w.servers {
 		assert.NoError(w.t, s.host.Close(ctx))
-	}
-	for _, s := range w.servers {
-		s.nats.Close()
+		if w.stopsInTurn {
+			s.nats.Close()
+		} else {
+			defer s.nats.Close()
+		}
 	}
 }
 
