@@ -57,8 +57,9 @@ func backup(ctx context.Context, c Cluster, path string, o *sqlstore.Options) (i
 }
 
 // Restore adds the registrations of the database file at path to a cluster, and
-// returns their number. The file comes from [Backup] or "pushstore backup". The
-// argument o is for [sqlstore.Open], and may be nil.
+// returns their number. The file comes from [Backup] or "pushstore backup", or
+// is the database of a server that has stopped in an orderly way. The argument
+// o is for [sqlstore.Open], and may be nil.
 //
 // A server calls Restore at each start, before it accepts clients or messages.
 // If there is no such file, Restore does nothing. After a success, it appends
