@@ -63,16 +63,26 @@ type server struct {
 func newServer(domain jid.JID, certificate tls.Certificate) *server {
 	// Push: announce the feature, so that clients enable it.
 	features := mellium.Features(push.Offer{Presence: true})
+	roster := mux.IQFunc(stanza.GetIQ, rosterQuery.Name, sendRoster)
 	return &server{
 		domain:      domain,
 		certificate: certificate,
-		own:         mux.New(stanza.NSClient, disco.Handle(), features),
+		own:         mux.New(stanza.NSClient, disco.Handle(), features, roster),
 		failed:      make(chan error, 1),
 		pingEvery:   time.Minute,
 		passwords:   make(map[string]string),
 		sessions:    make(map[*mellium.Session]bool),
 		offline:     make(map[string][]pushhost.Tokens),
 	}
+}
+
+var rosterQuery = xml.StartElement{Name: xml.Name{Space: "jabber:iq:roster", Local: "query"}}
+
+// sendRoster sends an empty roster (RFC 6121 §2.1.4). After an error, Fluux
+// would stop its login.
+func sendRoster(iq stanza.IQ, t xmlstream.TokenReadEncoder, _ *xml.StartElement) error {
+	_, err := xmlstream.Copy(t, iq.Result(xmlstream.Wrap(nil, rosterQuery)))
+	return err
 }
 
 // fail stops the server, unless it has already failed.
