@@ -760,11 +760,14 @@ func TestMelliumExample(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 
+	accounts := prosody.writeFile("accounts", "juliet:pw\nromeo:pw\n")
+	secret := prosody.writeFile("secret", "secret\n")
 	example := func(domain string, a netip.Addr, flags ...string) *exec.Cmd {
 		pem := prosody.writeFile(domain+".pem", keyPairPEM(ca.issue(domain)))
 		cmd := exec.CommandContext(ctx, program, "-domain", domain, "-cert", pem, "-key", pem,
 			"-listen", netip.AddrPortFrom(a, 5222).String())
-		cmd.Args = append(append(cmd.Args, flags...), "juliet:pw", "romeo:pw")
+		cmd.Args = append(cmd.Args, "-user-file", accounts)
+		cmd.Args = append(cmd.Args, flags...)
 		cmd.Env = append(os.Environ(), "SSL_CERT_FILE="+filepath.Join(prosody.dir, "ca.pem"))
 		return cmd
 	}
@@ -815,19 +818,20 @@ func TestMelliumExample(t *testing.T) {
 	})
 	via := netip.AddrPortFrom(prosody.address, 5347).String()
 	t.Run("wrong secret", func(t *testing.T) {
-		cmd := example(componentDomain, l.newAddress(), "-via", via, "-secret", "wrong")
+		wrong := prosody.writeFile("wrong", "wrong")
+		cmd := example(componentDomain, l.newAddress(), "-via", via, "-secret-file", wrong)
 		out, err := cmd.CombinedOutput()
 		assert.EqualError(t, err, "exit status 1")
 		assert.Contains(t, string(out), "logging in as a component: not-authorized")
 	})
 	t.Run("via", func(t *testing.T) {
 		a := l.newAddress()
-		start(t, componentDomain, a, "-via", via, "-secret", "secret")
+		start(t, componentDomain, a, "-via", via, "-secret-file", secret)
 		ring(t, componentDomain, a)
 	})
 	t.Run("restart of Prosody", func(t *testing.T) {
 		a := l.newAddress()
-		log := start(t, componentDomain, a, "-via", via, "-secret", "secret")
+		log := start(t, componentDomain, a, "-via", via, "-secret-file", secret)
 		phone := logInClient(t, a, componentDomain, "juliet")
 		require.NoError(t, phone.EnablePush(ctx, service, "n", ""))
 		phone.Close()

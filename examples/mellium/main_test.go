@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"encoding/xml"
 	"fmt"
 	"io"
@@ -13,7 +11,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -91,51 +88,27 @@ func TestIntegrationOverTCP(t *testing.T) {
 	})
 }
 
-func TestWrongArguments(t *testing.T) {
-	for line, want := range map[string]string{
-		"":                            "usage",
-		"juliet:pw -allow p2.example": "flags before the accounts",
-		"juliet:pw -listen=:5222":     "flags before the accounts",
-		"juliet:pw romeo":             "account 2 is not NAME:PASSWORD",
-		"juliet:":                     "account 1 is not",
-		":pw":                         "account 1 is not",
-		"juliet@example.com:pw":       "account 1 is not",
-	} {
-		assert.ErrorContains(t, run(t.Context(), options{accounts: strings.Fields(line)}), want)
-	}
-	noSecret := options{accounts: []string{"juliet:pw"}, via: "localhost:5347"}
-	assert.ErrorContains(t, run(t.Context(), noSecret), "-via needs -secret")
-	noCertificate := options{accounts: []string{"juliet:pw"}, domain: "example.com"}
-	assert.ErrorContains(t, run(t.Context(), noCertificate), "give -domain, -cert and -key")
+func TestMissingFlags(t *testing.T) {
+	assert.ErrorContains(t, run(t.Context(), options{via: "localhost:5347"}), "-secret-file")
+	assert.ErrorContains(t, run(t.Context(), options{domain: "example.com"}), "-user-file")
 }
 
 // A stop can take a minute, so the program says that it has begun.
 func TestStopIsAnnounced(t *testing.T) {
-	certificate := double.Certificate("example.com")
-	key, err := x509.MarshalPKCS8PrivateKey(certificate.PrivateKey)
-	require.NoError(t, err)
-	both := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Certificate[0]})
-	both = append(both, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
-	file := filepath.Join(t.TempDir(), "both.pem")
-	require.NoError(t, os.WriteFile(file, both, 0o600))
-
-	var out double.Log
-	defer log.SetOutput(log.Writer())
-	log.SetOutput(&out)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	require.NoError(t, run(ctx, options{
-		accounts: []string{"juliet:pw"}, domain: "example.com", cert: file, key: file,
-		listen: "127.0.0.1:0", s2s: "127.0.0.1:0",
-	}))
-	assert.Contains(t, out.String(), "stopping")
+	c := issue(t, nil, time.Hour)
+	assert.Contains(t, logOfStart(t, c.cert, c.key), "stopping")
 }
 
-func TestHugeCertificate(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "huge.pem")
-	require.NoError(t, os.WriteFile(file, make([]byte, 1<<20+1), 0o600))
-	o := options{accounts: []string{"juliet:pw"}, domain: "example.com", cert: file, key: file}
-	assert.ErrorContains(t, run(t.Context(), o), "more than 1 MB")
+// If this request fails, Fluux sends no presence, and so gets no messages.
+func TestRosterIsEmpty(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := startServer(t)
+		query := element.New("jabber:iq:roster", "query")
+		reply, err := logInPhone(t, s).Request(t.Context(), "get", "", query)
+		require.NoError(t, err)
+		assert.NotNil(t, reply.Child("jabber:iq:roster", "query"))
+		assert.Nil(t, reply.Find("item"))
+	})
 }
 
 // The other server accepts the connection of -via, and then says nothing.
@@ -156,7 +129,7 @@ func TestSignalEndsLogin(t *testing.T) {
 		}
 	}()
 	s := newServer(jid.MustParse(pushtest.Host), double.Certificate())
-	err = connect(ctx, s, options{via: other.Addr().String(), secret: "secret"})
+	err = connect(ctx, s, options{via: other.Addr().String(), secretFile: written(t, "secret")})
 	assert.ErrorIs(t, err, context.Canceled)
 }
 
