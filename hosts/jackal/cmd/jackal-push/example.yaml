@@ -1,7 +1,7 @@
 # An example configuration for one domain:
 #
 #   go run ./hosts/jackal/cmd/jackal-push -config hosts/jackal/cmd/jackal-push/example.yaml
-#   go run github.com/ortuman/jackal/cmd/jackalctl user add juliet:secret
+#   go run github.com/ortuman/jackal/cmd/jackalctl user add juliet
 #
 # The last section is for push. All others are for jackal, and are described in its
 # config/example.config.yaml.
