@@ -274,6 +274,46 @@ func TestWayBackInCluster(t *testing.T) {
 	})
 }
 
+// acceptSilently accepts connections, and never writes to them.
+func acceptSilently(w *world, l net.Listener) {
+	for {
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		w.Cleanup(func() { _ = conn.Close() })
+	}
+}
+
+// The domain's address is that of a web site, and only the clients have an SRV
+// record. A new address would take the site down.
+func TestWebSiteHidesMissingRecord(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.addHost(home)
+		w.addSRV("xmpp-client", home, 0, 5222, "xmpp."+home)
+		l := w.newLink(home)
+		go l.Serve(w.listen(w.addHost("xmpp."+home), 5269))
+		w.remote(service)
+		err := publish(l, service)
+		wantCause(w, err, push.ErrNoWayBack, "_xmpp-server._tcp."+home)
+		assert.NotContains(w, err.Error(), "address record")
+	})
+}
+
+// The server was given cert.pem instead of fullchain.pem, so a new certificate
+// would not help.
+func TestOwnMissingChainIsNamed(t *testing.T) {
+	inWorld(t, func(w *world) {
+		leaf := ca.issue(home)
+		leaf.Certificate = leaf.Certificate[:1]
+		l := w.home(func(cfg *Config) { cfg.Certificate = fixed(leaf) })
+		w.remote(service)
+		err := publish(l, service)
+		wantFailure(w, err, "chain")
+		assert.NotContains(w, err.Error(), "replace")
+	})
+}
+
 // TestOwnRecords lets the Link listen on port 5271.
 func TestOwnRecords(t *testing.T) {
 	const host = "host." + home
@@ -286,7 +326,7 @@ func TestOwnRecords(t *testing.T) {
 	}{
 		"no record": {
 			func(*world, netip.Addr) {},
-			[]string{"DNS has no address for " + home + "; add an A or AAAA record"},
+			[]string{"DNS has no address for " + home + "; add an A or AAAA record", "SRV"},
 		},
 		"no SRV record": {
 			func(w *world, a netip.Addr) { w.addAddress(home, a) },
@@ -309,7 +349,21 @@ func TestOwnRecords(t *testing.T) {
 				w.addHost("old." + home)
 				srv(w, 5271, "old."+home)
 			},
-			[]string{"DNS leads to port 5271", "open that port, or correct the address record"},
+			[]string{"DNS leads to port 5271", "open that port", "another machine"},
+		},
+		"proxy that waits for TLS": {
+			func(w *world, a netip.Addr) {
+				w.addAddress(home, a)
+				go acceptSilently(w, w.listen(a, 5269))
+			},
+			[]string{"DNS leads to port 5269", "proxy", "otherwise put"},
+		},
+		"proxy on another machine": {
+			func(w *world, _ netip.Addr) {
+				go acceptSilently(w, w.listen(w.addHost("front."+home), 5271))
+				srv(w, 5271, "front."+home)
+			},
+			[]string{"DNS leads to port 5271", "proxy", "otherwise open"},
 		},
 		"private address": {
 			func(w *world, _ netip.Addr) { w.addAddress(home, netip.MustParseAddr("10.1.2.3")) },
