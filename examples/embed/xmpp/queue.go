@@ -6,13 +6,14 @@ type Queue struct {
 	Stanzas [][]byte // the stanzas after those
 }
 
-// Acknowledge removes the stanzas that an <a/> or a <resume/> acknowledges. It
-// reports whether that element's count is valid.
-func (q *Queue) Acknowledge(e Element) bool {
+// Acknowledge removes and returns the stanzas that an <a/> or a <resume/>
+// acknowledges. It reports whether that element's count is valid.
+func (q *Queue) Acknowledge(e Element) (received [][]byte, isValid bool) {
 	if e.H == nil || *e.H-q.Acked > uint32(len(q.Stanzas)) {
-		return false
+		return nil, false
 	}
-	q.Stanzas = q.Stanzas[*e.H-q.Acked:]
+	received = q.Stanzas[:*e.H-q.Acked]
+	q.Stanzas = q.Stanzas[len(received):]
 	q.Acked = *e.H
-	return true
+	return received, true
 }
