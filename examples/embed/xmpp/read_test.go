@@ -22,7 +22,7 @@ func TestStanzaKeepsItsNamespaces(t *testing.T) {
 	}()
 	c := NewConn(far)
 	defer c.Close()
-	c.await()
+	c.await() // the start of the stream
 	assert.Equal(t, `<message xmlns="jabber:client"><body xml:lang="en">a &lt; b</body>`+
 		`<request xmlns="urn:xmpp:receipts"><body xmlns="jabber:client"></body></request>`+
 		`<store xmlns="urn:xmpp:hints"></store><x xmlns=""></x></message>`, string(c.await().XML()))
