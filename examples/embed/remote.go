@@ -5,6 +5,7 @@ import (
 	"log"
 	"log/slog"
 	"net"
+	"time"
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/embed/xmpp"
@@ -48,14 +49,20 @@ func (s *server) forward(_ string, stanza []byte) {
 }
 
 // playRemote stands in for a Link. It accepts each publish, so no phone rings.
-func (s *server) playRemote(to string, stanza []byte) {
+func (s *server) playRemote(_ string, stanza []byte) {
 	e := xmpp.Parse(stanza)
 	if e.From != domain {
 		s.refuse(e)
 		return
 	}
-	log.Printf("ring: a publish to %s", to)
 	s.fromRemote(e.Result(""))
+}
+
+// logRing logs a publish that has succeeded. The Engine logs all others.
+func logRing(_ time.Time, n *push.Notification, reply push.Reply, _ push.Result, _ time.Duration) {
+	if reply.OK() {
+		log.Printf("ring: %s has accepted a publish for %s", n.Service, n.Account)
+	}
 }
 
 // refuse tells a client that its stanza cannot reach another domain.

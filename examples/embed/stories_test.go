@@ -43,7 +43,7 @@ func play(t *testing.T, f func(*testing.T, *story)) {
 }
 
 func (s *story) startIn(dir string) {
-	next := &server{dir: dir, options: xmpp.Options{Users: s.users}}
+	next := &server{dir: dir, options: xmpp.Options{Users: s.users, Strict: true}}
 	next.toRemote = func(_ string, stanza []byte) {
 		if iq := xmpp.Parse(stanza); iq.From == domain {
 			s.publishes.Add(1)
