@@ -51,8 +51,11 @@
 //	c := &mellium.Session{Stream: stream, JID: addr}
 //	c.Push = host.Open(pushhost.Client{JID: addr.String()})
 //	defer c.Push.Close()
-//	stream = c.Sender() // all other code must write to this stream
 //	err = c.Serve(handler) // in place of stream.Serve
+//
+// From then on, write with [Session.Send], and never to the stream. Send only
+// queues a stanza, so a slow client blocks nobody. For code that needs an
+// xmpp.Session, there is [Session.Sender].
 //
 // The Session answers the requests to enable and disable push. Your handler
 // gets the other stanzas, and passes the IQs for the account or the domain to
@@ -67,21 +70,23 @@
 // missed. On a slow link, a ping can wait behind other stanzas, so spare a
 // client that sends anything:
 //
-//	var heard atomic.Bool
-//	c.Received = func(pushhost.Tokens) { heard.Store(true) } // before c.Serve
+//	var heard atomic.Int64
+//	c.Received = func(pushhost.Tokens) { heard.Add(1) } // before c.Serve
 //
-//	heard.Store(false)
-//	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-//	ping.Send(ctx, stream, addr)
-//	cancel()
-//	if !heard.Load() {
-//		stream.Conn().Close()
-//	}
+//	before := heard.Load()
+//	iq := stanza.IQ{Type: stanza.GetIQ, ID: rand.Text(), To: addr}
+//	c.Send(ping.IQ{IQ: iq}.TokenReader())
+//	time.AfterFunc(30*time.Second, func() {
+//		if heard.Load() == before {
+//			c.Stream.Conn().SetDeadline(time.Now()) // ends c.Serve
+//		}
+//	})
+//
+// Your handler gets the answer, an IQ of type result or error. Drop it there.
 //
 // Also ping a client after you send it a message, unless that is only a chat
 // state, or an earlier ping is unanswered. Otherwise a lost connection or a
-// restart rings the phone for a message that it already has. Ping from a new
-// goroutine, because a handler cannot wait for the answer. Mark the ping as
+// restart rings the phone for a message that it already has. Mark the ping as
 // answered in c.Received, which is called before the answer is reported.
 //
 // An answer also confirms the messages that you have sent since its ping. If
@@ -111,7 +116,7 @@
 //	account := m.To.Bare().String()
 //	message = mellium.AddStanzaID(message, m.To, "") // also removes forged IDs
 //	host.Message(account, "", message)
-//	if !deliver(m.To, message) { // calls stream.Send(ctx, message.TokenReader())
+//	if !deliver(m.To, message) { // calls c.Send(message.TokenReader())
 //		storeOffline(account, message)
 //		host.Offline(account, message)
 //	}

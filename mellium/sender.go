@@ -31,10 +31,10 @@ import (
 //   - A context interrupts a write with SetWriteDeadline only.
 //   - The state of TLS comes from the connection's method ConnectionState.
 
-// Sender returns the stream that a server uses in place of Stream. Its methods
-// such as Send, Encode, SendIQ and Close work as those of Stream did, and so do
-// functions such as ping.Send. Each call returns the same stream. It cannot be
-// read, so call [Session.Serve] instead of its own Serve.
+// Sender returns a replacement for Stream, for code that needs an xmpp.Session.
+// Its methods such as Send, Encode, SendIQ and Close work as those of Stream
+// did, and so do functions such as ping.Send. Each call returns the same
+// stream. It cannot be read, so call [Session.Serve] instead of its own Serve.
 //
 // What is written to it is queued like the replies of a handler. A write does
 // not wait for the client, so its context and a write deadline have no effect.
@@ -57,8 +57,8 @@ import (
 // a message an ID before you pass it to [pushhost.Host.Message]. Otherwise that
 // package cannot recognise its copies.
 //
-// Sender costs some memory and a goroutine for each connection, and a stanza
-// takes several times as long as with Session.Send.
+// Sender almost doubles the memory of a connection without TLS, and routes
+// more slowly than Session.Send.
 func (s *Session) Sender() *xmpp.Session {
 	if s.sender.Load() == nil {
 		s.sender.CompareAndSwap(nil, newSender(s))

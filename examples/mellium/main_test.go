@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -197,6 +198,29 @@ func TestSlowPhoneStays(t *testing.T) {
 			time.Sleep(20 * time.Second)
 			require.NoError(t, phone.Available())
 		}
+	})
+}
+
+// A Sender would double the memory of a connection. It shows as a goroutine.
+func TestPingsNeedNoSender(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := startServer(t)
+		logInPhone(t, s)
+		before := runtime.NumGoroutine()
+		time.Sleep(time.Hour)
+		synctest.Wait()
+		assert.Len(t, s.sessions, 1)
+		assert.LessOrEqual(t, runtime.NumGoroutine(), before)
+	})
+}
+
+// For an error without content, mellium's mux would end the stream.
+func TestRefusedPingIsAnAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := startServer(t)
+		require.NoError(t, logInPhone(t, s).Send(element.New("", "iq", "type", "error", "id", "1")))
+		synctest.Wait()
+		assert.Len(t, s.sessions, 1)
 	})
 }
 

@@ -133,14 +133,14 @@ func (s *server) serve(conn net.Conn) error {
 
 	// Push: a mellium.Session reports what the client sends and receives. It
 	// also answers the requests to enable and disable push. From here on, the
-	// server writes only with c.Send and c.Sender.
+	// server writes with c.Send, which never waits for a slow client.
 	c := &mellium.Session{Stream: session, JID: addr}
 	c.Push = s.push.Open(pushhost.Client{JID: addr.String()})
 	defer c.Push.Close()
-	var heard atomic.Bool
+	var heard atomic.Int64
 	limited.left = maxElement
 	c.Received = func(pushhost.Tokens) {
-		heard.Store(true)
+		heard.Add(1)
 		limited.left = maxElement
 	}
 
@@ -184,14 +184,14 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// keepAlive pings a client until ctx is done. Each element of the client sets
-// heard.
+// keepAlive pings a client until ctx is done. heard counts the elements of the
+// client.
 //
 // Push: a phone stays silent while the server believes in its connection. So
 // the server ends the stream of a client that does not answer. That includes
 // clients without push: while a hanging laptop takes the messages, they are not
 // stored, and notify no phone.
-func (s *server) keepAlive(ctx context.Context, c *mellium.Session, heard *atomic.Bool) {
+func (s *server) keepAlive(ctx context.Context, c *mellium.Session, heard *atomic.Int64) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -200,24 +200,24 @@ func (s *server) keepAlive(ctx context.Context, c *mellium.Session, heard *atomi
 		}
 		// On a slow link, the ping can wait behind other stanzas. So any
 		// element of the client counts as an answer.
-		heard.Store(false)
-		limited, cancel := context.WithTimeout(ctx, pingTimeout)
-		ping.Send(limited, c.Sender(), c.JID)
-		cancel()
-		if !heard.Load() && ctx.Err() == nil {
-			endStream(c.Sender(), stream.ConnectionTimeout)
-			return
-		}
+		before := heard.Load()
+		iq := stanza.IQ{Type: stanza.GetIQ, ID: rand.Text(), To: c.JID}
+		c.Send(ping.IQ{IQ: iq}.TokenReader()) // after an error, the timeout follows
+		time.AfterFunc(pingTimeout, func() {
+			if heard.Load() == before && ctx.Err() == nil {
+				endStream(c, stream.ConnectionTimeout)
+			}
+		})
 	}
 }
 
 // endStream ends a stream with an error. The client then has five seconds to
 // end its own stream (RFC 6120 §4.4).
-func endStream(session *xmpp.Session, reason stream.Error) {
+func endStream(c *mellium.Session, reason stream.Error) {
 	// If the connection is already lost, these calls fail and do no harm.
-	session.Send(context.Background(), reason.TokenReader())
-	session.Close()
-	session.Conn().SetReadDeadline(time.Now().Add(5 * time.Second))
+	c.Send(reason.TokenReader())
+	c.Sender().Close() // a Sender needs much memory, but only for these seconds
+	c.Stream.Conn().SetReadDeadline(time.Now().Add(5 * time.Second))
 }
 
 // logIn negotiates a client's stream, and returns it with the client's JID.
@@ -263,7 +263,7 @@ func (s *server) addSession(c *mellium.Session) {
 	defer s.mu.Unlock()
 	for old := range s.sessions {
 		if old.JID.Equal(c.JID) {
-			go endStream(old.Sender(), stream.Conflict) // it can wait for the client
+			go endStream(old, stream.Conflict) // it can wait for the client
 		}
 	}
 	s.sessions[c] = false
@@ -280,12 +280,16 @@ func (s *server) handleClient(
 	c *mellium.Session, t xmlstream.TokenReadEncoder, start *xml.StartElement,
 ) error {
 	to := attribute(start, "to")
+	typ := attribute(start, "type")
 	isForServer := to == "" || to == s.domain.String()
 	switch {
 	case start.Name.Local == "presence" && isForServer:
-		s.setAvailable(c, attribute(start, "type") == "")
+		s.setAvailable(c, typ == "")
 		return nil
 	case start.Name.Local == "iq" && (isForServer || to == c.JID.Bare().String()):
+		if typ == "result" || typ == "error" {
+			return nil // the answer to a ping
+		}
 		return s.own.HandleXMPP(t, start)
 	}
 
