@@ -14,6 +14,7 @@ const (
 	StreamManagement   Section = "with-stream-management"
 	Messages           Section = "report-messages"
 	Requests           Section = "subscription-requests"
+	Registrations      Section = "keep-the-registrations"
 	SignOut            Section = "a-new-password-or-a-deleted-account"
 	Rooms              Section = "with-rooms"
 	HoldingBack        Section = "holding-stanzas-back"

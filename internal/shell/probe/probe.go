@@ -22,6 +22,8 @@ type Host interface {
 	// HasSeenRefusal reports whether FromClient has got a presence that refuses
 	// a subscription.
 	HasSeenRefusal() bool
+	// IsClosed reports whether the server has called Close.
+	IsClosed() bool
 	// Hints returns the likely mistakes that it has logged.
 	Hints() []string
 }
@@ -29,12 +31,13 @@ type Host interface {
 // Calls counts the calls that a server has made of package pushhost for one
 // account.
 type Calls struct {
-	Open     int
-	Close    int // sessions for which Close, Move or State was called
-	Message  int
-	Archived int // calls of Message with an archive's ID
-	Offline  int
-	Requests int // calls of ToClient with a subscription request
+	Open      int
+	Continued int // calls of Open with a State that is not empty
+	Close     int // sessions for which Close, Move or State was called
+	Message   int
+	Archived  int // calls of Message with an archive's ID
+	Offline   int
+	Requests  int // calls of ToClient with a subscription request
 }
 
 // Created lists the Engines and Hosts that were created during a call of Watch.

@@ -32,15 +32,18 @@ const (
 type server struct {
 	skipped  duty
 	host     *pushhost.Host
+	devices  *push.MemoryStore // stands for the database
 	toRemote func(stanza []byte)
 	isSlow   atomic.Bool // set if the next publish is to be late
 
-	mu       sync.Mutex // guards the fields below, and those of the sessions
-	sessions []*session
-	archives map[string][]*element.Element      // by account
-	requests map[string]*element.Element        // the pending subscription request, by account
-	settings map[[2]string][]wishes.ChatSetting // by account and chat
-	members  map[string]bool                    // of the room
+	mu        sync.Mutex // guards the fields below, and those of the sessions
+	sessions  []*session
+	archives  map[string][]*element.Element      // by account
+	requests  map[string]*element.Element        // the pending subscription request, by account
+	settings  map[[2]string][]wishes.ChatSetting // by account and chat
+	lines     map[string][]*element.Element      // the room's history, by member
+	passwords map[string]string                  // the changed ones, by account
+	isDown    bool                               // set if the server admits no clients
 }
 
 type session struct {
@@ -111,7 +114,7 @@ func (s *server) serve(raw net.Conn) {
 	}
 }
 
-// logIn returns the client's session, or nil if it cannot be resumed.
+// logIn returns the client's session, or nil if it refuses the client.
 func (s *server) logIn(c *conn, r *element.Reader) *session {
 	const sasl = `xmlns="urn:ietf:params:xml:ns:xmpp-sasl"`
 	const bind = `xmlns="urn:ietf:params:xml:ns:xmpp-bind"`
@@ -124,17 +127,31 @@ func (s *server) logIn(c *conn, r *element.Reader) *session {
 	}
 	auth := offer(`<mechanisms ` + sasl + `><mechanism>PLAIN</mechanism></mechanisms>`)
 	plain, _ := base64.StdEncoding.DecodeString(auth.Text())
-	name := strings.Split(string(plain), "\x00")[1]
+	credentials := strings.Split(string(plain), "\x00")
+	account := credentials[1] + "@" + pushtest.Host
+	if !s.admits(account, credentials[2]) {
+		c.out <- `<failure ` + sasl + `><not-authorized/></failure>`
+		return nil
+	}
 	c.out <- `<success ` + sasl + `/>`
 
 	e := offer(`<bind ` + bind + `/><sm xmlns="` + nsSM + `"/>`)
 	if e.Is(nsSM, "resume") {
 		return s.resume(c, e)
 	}
-	jid := name + "@" + pushtest.Host + "/" + e.Find("resource").Text()
+	jid := account + "/" + e.Find("resource").Text()
 	c.out <- element.Result(e, parse(`<bind %s><jid>%s</jid></bind>`, bind, jid)).String()
 	r.Next() // <enable/>
 	return s.open(c, jid)
+}
+
+// admits reports whether a client may log in. Any password is right until the
+// user changes it.
+func (s *server) admits(account, password string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	changed := s.passwords[account]
+	return !s.isDown && (changed == "" || changed == password)
 }
 
 func (s *server) open(c *conn, jid string) *session {
@@ -145,7 +162,11 @@ func (s *server) open(c *conn, jid string) *session {
 		s.end(old)
 	}
 	x := &session{id: rand.Text(), jid: jid, conn: c}
-	x.push = s.host.Open(pushhost.Client{JID: jid})
+	client := pushhost.Client{JID: jid}
+	if !s.does(keepClientID) {
+		client.ID = x.id
+	}
+	x.push = s.host.Open(client)
 	if old != nil {
 		s.end(old)
 	}
@@ -179,7 +200,13 @@ func (s *server) resume(c *conn, request *element.Element) *session {
 	x.acknowledge(request)
 	x.release()
 	x.conn = c
-	if s.does(callResumed) {
+	switch {
+	case !s.does(callResumed):
+	case !s.does(passClientsCount):
+		x.push.Resumed(uint32(x.received))
+	case !s.does(passAnyCount):
+		x.push.Resumed(0)
+	default:
 		x.push.Resumed(uint32(x.acked))
 	}
 	x.write(parse(`<resumed xmlns=%q previd=%q h="%d"/>`, nsSM, x.id, x.received))
@@ -267,9 +294,25 @@ func (s *server) handleIQ(x *session, iq *element.Element) {
 			s.host.Raise(push.ChatChanged{Account: x.account(), Chat: chat})
 		}
 		s.send(x, element.Result(iq, iq.First()))
+	case space == "jabber:iq:register":
+		go s.changePassword(x, iq)
 	default:
 		s.send(x, element.Refusal(iq, "cancel", "service-unavailable"))
 	}
+}
+
+// changePassword handles a request of XEP-0077 §3.3. s.mu must not be held.
+func (s *server) changePassword(x *session, iq *element.Element) {
+	if s.does(signOut) && s.does(checkPasswords) {
+		s.host.SignOut(context.Background(), x.account())
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.does(checkPasswords) {
+		s.passwords[x.account()] = iq.Find("password").Text()
+	}
+	s.enqueue(x, element.Result(iq))
+	s.end(x) // Integration has no other session of the account
 }
 
 // handleStanza handles a client's message or presence.
@@ -313,6 +356,8 @@ func (s *server) deliver(e *element.Element) {
 			s.host.Offline(account, xmlOf(e))
 		}
 	case e.Name.Local != "message":
+	case typ == "" && !s.does(reportNormal):
+	case e.Find("propose") != nil && !s.does(reportCalls):
 	case typ == "groupchat" && !s.does(reportRemoteRooms):
 	case typ == "groupchat" && !s.does(keepTo):
 		s.host.Message(account, "", xmlOf(e.Copy().Set("to", account)))
@@ -328,7 +373,8 @@ func (s *server) deliver(e *element.Element) {
 }
 
 // archive archives a message if it deserves that. It returns the message's ID
-// or "", and the message with that ID instead of forged ones.
+// or "", and the message with that ID instead of forged ones. Each archive
+// numbers its messages, so different accounts have the same IDs.
 func (s *server) archive(account string, e *element.Element) (string, *element.Element) {
 	st, _ := push.ParseStanza("", xmlOf(e))
 	if st.NoContent || st.NoStore || st.Type == push.MessageGroupchat {
@@ -337,7 +383,7 @@ func (s *server) archive(account string, e *element.Element) (string, *element.E
 		}
 		return "", e
 	}
-	id := rand.Text()
+	id := strconv.Itoa(len(s.archives[account]) + 1)
 	if s.does(addStanzaID) {
 		e = withID(e, account, id)
 	}
@@ -354,7 +400,7 @@ func (s *server) Chat(_ context.Context, account, chat string) (push.ChatInfo, e
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	info := push.ChatInfo{Settings: s.settings[[2]string{account, chat}]}
-	if chat == room && s.members[account] && s.does(returnNickname) {
+	if chat == room && s.lines[account] != nil && s.does(returnNickname) {
 		info.Nick = "juliet"
 	}
 	return info, nil
@@ -365,7 +411,6 @@ func (s *server) Say(name string, joined []pushtest.Device, message []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	account := name + "@" + pushtest.Host
-	s.members[account] = true
 	for _, x := range s.sessions {
 		joins := slices.ContainsFunc(joined, func(d pushtest.Device) bool {
 			return d.(interface{ JID() string }).JID() == x.jid
@@ -379,6 +424,7 @@ func (s *server) Say(name string, joined []pushtest.Device, message []byte) {
 	if s.does(addRoomID) {
 		line = withID(line, room, rand.Text())
 	}
+	s.lines[account] = append(s.lines[account], line)
 	if s.does(reportMemberCopy) {
 		s.host.Message(account, "", xmlOf(line.Set("to", account)))
 	}
@@ -402,12 +448,30 @@ func (s *server) setInRoom(x *session, inRoom bool) {
 	if s.does(sendStatus110) {
 		s.send(x, presence)
 	}
+	if inRoom {
+		s.sendHistory(x)
+	}
+}
+
+func (s *server) sendHistory(x *session) {
+	delay := element.New("urn:xmpp:delay", "delay", "stamp", time.Now().UTC().Format(time.RFC3339))
+	if s.does(markHistoryFromRoom) {
+		delay.Set("from", room)
+	}
+	for _, line := range s.lines[x.account()] {
+		own := line.Copy().Set("to", x.jid)
+		if s.does(markHistory) {
+			own.Add(delay)
+		}
+		s.host.Message(x.account(), "", xmlOf(own))
+		s.send(x, own)
+	}
 }
 
 // send sends a stanza to a client, and requests an acknowledgement.
 func (s *server) send(x *session, e *element.Element) {
 	s.enqueue(x, e)
-	if x.conn != nil {
+	if x.conn != nil && (e.Get("type") != "subscribe" || s.does(requestAfterRequest)) {
 		s.requestAck(x)
 	}
 }
@@ -492,29 +556,56 @@ func (x *session) release() {
 	}
 }
 
-// restart continues the disconnected sessions on a new Host.
-func (s *server) restart(start func()) error {
-	s.mu.Lock()
-	clients := make(map[*session]pushhost.Client)
-	for _, x := range s.sessions {
-		c := pushhost.Client{JID: x.jid, Acked: uint32(x.acked)}
-		for _, e := range x.queue {
-			c.Queue = append(c.Queue, xmlOf(e))
-		}
-		if s.does(storeState) {
-			c.State = x.push.State()
-		}
-		clients[x] = c
+// restart stops the Host, and continues the sessions on the one that start
+// creates.
+func (s *server) restart(start func()) {
+	clients := s.storeSessions()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	if !s.does(closeWithNewContext) {
+		cancel()
 	}
-	s.mu.Unlock()
-
-	err := s.host.Close(context.Background())
+	if s.does(closeHost) {
+		s.host.Close(ctx)
+	}
 	start()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.isDown = !s.does(keepAccounts)
 	for x, c := range clients {
-		x.push = s.host.Open(c)
+		x.push = nil
+		if s.does(continueSessions) {
+			x.push = s.host.Open(c)
+		}
 	}
-	return err
+}
+
+// storeSessions disconnects the sessions, and returns what continues them.
+func (s *server) storeSessions() map[*session]pushhost.Client {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for !s.does(keepSessions) && len(s.sessions) > 0 {
+		s.end(s.sessions[0])
+	}
+	clients := make(map[*session]pushhost.Client)
+	for _, x := range s.sessions {
+		wasConnected := x.conn != nil
+		if wasConnected {
+			s.disconnect(x)
+		}
+		c := pushhost.Client{JID: x.jid, Acked: uint32(x.acked)}
+		queue := x.queue
+		if !s.does(passStoredQueue) {
+			queue = s.archives[x.account()]
+		}
+		for _, e := range queue {
+			c.Queue = append(c.Queue, xmlOf(e))
+		}
+		if s.does(storeState) && (!wasConnected || s.does(storeOpenState)) {
+			c.State = x.push.State()
+		}
+		clients[x] = c
+	}
+	return clients
 }

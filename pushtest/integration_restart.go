@@ -1,0 +1,108 @@
+package pushtest
+
+import (
+	"slices"
+
+	"github.com/xmpp-push/push/internal/base/guide"
+	"github.com/xmpp-push/push/internal/shell/probe"
+)
+
+// This file checks what a server keeps across ClientConfig.Restart.
+
+// checkRestart restarts the server while Juliet's phone sleeps, Mercutio's app
+// is open, and an alert for the nurse waits for a busy push service. One
+// mistake can harm all three, so the check names only the first cause.
+func checkRestart(c *check) {
+	if c.clients.cfg.Restart == nil {
+		c.skip("ClientConfig.Restart is nil")
+		return
+	}
+	app := c.logInPhone("mercutio")
+	c.server.Route(c.message("mercutio", body))
+	app.settle()
+
+	c.phone.Cut()
+	c.romeoWrites()
+	c.rings(maxWait)
+
+	c.logOut(c.logInPhone("nurse"))
+	nurseNode := c.node("nurse", "phone")
+	c.service.setFailure(nurseNode, errorPayload("wait", "resource-constraint", ""))
+	c.server.Route(c.message("nurse", body))
+	c.isAlerted(nurseNode, maxWait)
+
+	restarted, hasClosed := c.restart()
+	c.isAlerted(nurseNode, quietTime) // the old server may have sent this try
+	c.service.setFailure(nurseNode, "")
+	keepsAlert := c.isAlerted(nurseNode, ackTime)
+	c.server.Route(c.message("nurse", body))
+	keepsDevices := c.isAlerted(nurseNode, maxWait)
+
+	for _, d := range c.devices {
+		hasState := func(h probe.Host) bool { return h.Calls(d.bareJID()).Continued > 0 }
+		hasResumed := d.reconnect()
+		if hasResumed && !slices.ContainsFunc(restarted.Hosts, hasState) {
+			c.hostsWithoutState = restarted.Hosts
+		}
+	}
+	c.server.Route(c.message("mercutio", body))
+	ringsNeedlessly := c.isAlerted(c.node("mercutio", "phone"), quietTime) || c.rings(settleTime)
+
+	switch {
+	case !hasClosed:
+		c.fail("the server has stopped without Host.Close, so it loses alerts or repeats them")
+	case !keepsDevices:
+		c.story.fail(guide.Registrations, "a phone stays silent until its app enables push again; "+
+			"keep the registrations in a database, and not in memory")
+	case !keepsAlert && slices.ContainsFunc(restarted.Engines, c.lacksKeeper):
+		c.section = guide.Registrations
+		c.hint("a restart loses a waiting alert, because the Store is not a push.Keeper; " +
+			"if a type of your own wraps the Store, give it the method Unwrap")
+	case !keepsAlert:
+		c.hint("a restart loses a waiting alert; give Close a new context, " +
+			"close the database after it, and do not set Config.Keep to KeepNone")
+	case c.usesPushhost() && c.hostsWithoutState != nil:
+		c.hint("a session is resumed after a restart, but the library does not know it; " +
+			"store its State at the stop, and pass that to Open together with its queue")
+	case c.t.Failed() || c.misusesPushhost(): // an earlier mistake can be the cause
+	case ringsNeedlessly:
+		c.hint("after a restart, a phone rings needlessly; " +
+			"take all steps of the stop and the start, in their order")
+	}
+}
+
+// restart restarts the server, and returns its new Engines and Hosts. hasClosed
+// is false if the server has left its old Host open.
+func (c *check) restart() (restarted probe.Created, hasClosed bool) {
+	watched := probe.Watch()
+	defer watched() // Restart can call Fatalf
+	c.clients.cfg.Restart()
+	restarted = watched()
+	// If a client cannot log in now, skipping the check would hide that.
+	c.clients.mayFail = false
+
+	isClosed := func(h probe.Host) bool { return c.isUsed(h) && h.IsClosed() }
+	hasClosed = !c.usesPushhost() || slices.ContainsFunc(c.started.Hosts, isClosed)
+	c.started.Hosts = append(c.started.Hosts, restarted.Hosts...)
+	c.started.Engines = append(c.started.Engines, restarted.Engines...)
+	return restarted, hasClosed
+}
+
+// reconnect connects the client to the restarted server, and reports whether it
+// has resumed its session. A server may also end its sessions when it stops.
+func (c *client) reconnect() (hasResumed bool) {
+	c.Cut()
+	if c.session.ResumeID() != "" && c.tryLogin() == nil {
+		c.settle()
+		return true
+	}
+	c.session = nil
+	c.login()
+	return false
+}
+
+// lacksKeeper reports whether e is the server's Engine, and cannot store its
+// pending notifications.
+func (c *check) lacksKeeper(e probe.Engine) bool {
+	return c.isUsed(e) && !e.(interface{ HasKeeper() bool }).HasKeeper()
+}
