@@ -13,7 +13,7 @@ import (
 func ExampleNew_severalDomains() {
 	router := new(push.Router)
 	router.Send = func(_ context.Context, to string, iq []byte) error {
-		// Your server routes a copy of iq. Here the push service replies at once.
+		// Your server routes iq. Here the push service replies at once.
 		sent, _ := push.ParseStanza("", iq)
 		fmt.Println("publish from", sent.From)
 		router.Reply(to, sent.MessageID, nil)

@@ -628,7 +628,7 @@ func TestSiskinEndToEnd(t *testing.T) {
 		published := make(chan []byte, 10)
 		router := &Router{Host: "example.com"}
 		router.Send = func(_ context.Context, to string, iq []byte) error {
-			published <- bytes.Clone(iq)
+			published <- iq
 			go router.Reply(to, idIn.FindStringSubmatch(string(iq))[1], nil)
 			return nil
 		}
