@@ -3,7 +3,11 @@ package pushhost_test
 import (
 	"context"
 	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"math/rand/v2"
+	"reflect"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/base/words"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -31,6 +36,84 @@ func TestStoredState(t *testing.T) {
 		},
 			raised[push.SessionPresence](w))
 	})
+}
+
+// keptByState has a test for each field of Client that a server need not pass
+// again. Its session s has continued from only a JID and the State of old,
+// whose client has the ID "agent", and has acknowledged one stanza.
+var keptByState = map[string]func(w *world, old, s *pushhost.Session){
+	"State": func(w *world, old, s *pushhost.Session) { require.Equal(w, old.ID(), s.ID()) },
+	"ID": func(w *world, _, s *pushhost.Session) {
+		require.Equal(w, "agent", raised[push.SessionRestored](w)[0].Client)
+		s.Resumed(1)
+		w.chat("acknowledged", s)
+		s.FromClient(ack(2))
+		w.want() // the open app does not ring
+	},
+	"Acked": func(w *world, _, s *pushhost.Session) {
+		w.chat("received", s)
+		w.chat("missed", s)
+		s.Resumed(2)
+		require.Equal(w, []string{"received"}, raised[push.Acknowledged](w)[0].IDs)
+	},
+}
+
+// A field that a continued session silently lacks would break a server at each
+// restart.
+func TestContinuedSessionHasEachFieldOfClient(t *testing.T) {
+	file, err := parser.ParseFile(token.NewFileSet(), "session.go", nil, parser.ParseComments)
+	require.NoError(t, err)
+	var fields []*ast.Field
+	for node := range ast.Preorder(file) {
+		if spec, ok := node.(*ast.TypeSpec); ok && spec.Name.Name == "Client" {
+			fields = spec.Type.(*ast.StructType).Fields.List
+		}
+	}
+	require.Len(t, fields, reflect.TypeFor[pushhost.Client]().NumField())
+	for _, field := range fields {
+		name := field.Names[0].Name
+		t.Run(name, func(t *testing.T) {
+			check := keptByState[name]
+			if check == nil {
+				require.Regexp(t, `pass\s+\w+\s+again`, field.Doc.Text(),
+					"keep the field in State, or let its comment say to pass it again")
+				return
+			}
+			inWorld(t, push.Config{}, func(w *world) {
+				old := w.Open(pushhost.Client{JID: juliet + "/phone", ID: "agent"})
+				old.ToClient(el(`<enabled xmlns="urn:xmpp:sm:3"/>`))
+				old.ToClient(old.FromClient(enable("phone")))
+				old.FromClient(ack(1))
+				old.Disconnected()
+				state := old.State()
+				require.NoError(w, w.Close(w.Context()))
+				w.start()
+				check(w, old, w.continuePhone(state, 0))
+			})
+		})
+	}
+}
+
+// The server's own Client.ID wins. The first state is from before State had it.
+func TestClientIDOfContinuedSession(t *testing.T) {
+	long := strings.Repeat("x", 5000)
+	for _, c := range []struct{ state, given, want string }{
+		{`{"id":"s1"}`, "", ""},
+		{`{"id":"s1"}`, "given", "given"},
+		{`{"id":"s1","client":"saved"}`, "", "saved"},
+		{`{"id":"s1","client":"saved"}`, "given", "given"},
+		{`{"id":"s1","client":"` + long + `"}`, "", words.Cut(long, 4096)},
+	} {
+		inCluster(t, func(w *world) {
+			s := w.Open(pushhost.Client{JID: juliet + "/phone", ID: c.given, State: []byte(c.state)})
+			w.continuePhone(s.Move(), 0)
+			events := raised[push.SessionRestored](w)
+			require.Len(w, events, 2)
+			for _, ev := range events {
+				require.Equal(w, c.want, ev.Client)
+			}
+		})
+	}
 }
 
 // TestMove uses two Engines that share only their registrations.
