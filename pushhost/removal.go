@@ -45,6 +45,10 @@ func respelled(ev push.Event) push.Event {
 // decide passes an event to the Engine. If it makes a removal for two
 // spellings, the Decision has the effects of both.
 func (h *Host) decide(ctx context.Context, ev push.Event) (push.Decision, error) {
+	if removed, ok := ev.(push.AccountRemoved); ok {
+		account := accountOf(removed.Account)
+		h.lastReadOf(account).forget(account)
+	}
 	prepared := respelled(ev)
 	if prepared == nil {
 		return h.engine.Handle(ctx, ev)
