@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -33,9 +34,13 @@ type countsWorld struct {
 	phones double.Publisher
 
 	storeIsDown, serviceIsDown atomic.Bool
-	laptopIsOn                 bool
+	hadSession, laptopIsOn     bool
 	stanzas                    int
 	lastText, lastCall         string // the IDs of Romeo's latest ones
+	// ownLine is the ID of the user's latest line that the counts must keep, or
+	// empty. They keep none once the phone is deleted.
+	ownLine        string
+	phoneIsDeleted bool
 }
 
 // countsSetups contains the Stores and modes of the stories.
@@ -55,7 +60,7 @@ type byOtherProgram struct{ context.Context }
 // of a crowd take longer than an alert waits. The Engine keeps counts only if
 // the phones had a session.
 func newCountsWorld(t *testing.T, setup, accounts int, hadSession bool) *countsWorld {
-	w := &countsWorld{t: t, users: users(accounts)}
+	w := &countsWorld{t: t, users: users(accounts), hadSession: hadSession}
 	w.store = countsSetups[setup].store(func(ctx context.Context, method, account string) error {
 		if _, isOther := ctx.(byOtherProgram); isOther {
 			return nil
@@ -71,7 +76,7 @@ func newCountsWorld(t *testing.T, setup, accounts int, hadSession bool) *countsW
 	})
 	w.Engine = newEngine(t, Config{
 		Store: w.store, Keep: countsSetups[setup].keep, Publisher: &w.phones,
-		Policy: Policy{Expire: 24 * time.Hour, RetryMax: time.Minute},
+		Policy: Policy{Expire: 24 * time.Hour, RetryMax: time.Minute, AlertReactions: true},
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	t.Cleanup(func() {
@@ -126,6 +131,8 @@ func (w *countsWorld) add(k Key) {
 }
 
 func (w *countsWorld) remove(k Key) {
+	w.phoneIsDeleted = true
+	w.ownLine = ""
 	for _, account := range w.users {
 		_, err := w.store.Remove(byOtherProgram{w.t.Context()}, account, k)
 		require.NoError(w.t, err)
@@ -154,6 +161,41 @@ func (w *countsWorld) say(more string) string {
 	st.Info = &ChatInfo{Nick: "Jule"}
 	w.each(func(account string) Event { return RoomMessage{Account: account, Stanza: st} })
 	return id
+}
+
+// sayInChannel sends a line of a room that alerts only for mentions, and
+// returns the room's ID for it.
+func (w *countsWorld) sayInChannel(nick, children string, mentioned Fact) string {
+	w.stanzas++
+	id := fmt.Sprint("m", w.stanzas)
+	st, err := ParseStanza(id, fmt.Appendf(nil, `<message type="groupchat" id=%[1]q `+
+		`from="town@rooms.example.net/%[2]s">%[3]s<stanza-id xmlns="urn:xmpp:sid:0" `+
+		`by="town@rooms.example.net" id=%[1]q/></message>`, id, nick, children))
+	require.NoError(w.t, err)
+	st.Info = &ChatInfo{Nick: "Jule", Public: FactYes, Mentioned: mentioned}
+	w.each(func(account string) Event { return RoomMessage{Account: account, Stanza: st} })
+	return id
+}
+
+// ask lets the user write a line, which also shows that she has read the room.
+func (w *countsWorld) ask() {
+	id := w.sayInChannel("Jule", `<body>Who has the key?</body>`, FactUnknown)
+	if !w.phoneIsDeleted && !w.storeIsDown.Load() {
+		w.ownLine = id
+	}
+	w.send(receipt) // as in the step "read"
+}
+
+// answer lets somebody answer the user's line, or else an unknown one. An
+// Engine without counts forgets her line, so its host says that the answer is
+// for her.
+func (w *countsWorld) answer(format string) {
+	mentioned := FactUnknown
+	if w.ownLine != "" && !w.hadSession {
+		mentioned = FactYes
+	}
+	nick := fmt.Sprint("guest", w.stanzas) // a changed reaction would not alert again
+	w.sayInChannel(nick, fmt.Sprintf(format, cmp.Or(w.ownLine, "unknown")), mentioned)
 }
 
 const requester = "tybalt@example.net"
@@ -204,6 +246,10 @@ func (w *countsWorld) observe() (seen string, unread int) {
 const (
 	correction = `<replace xmlns="urn:xmpp:message-correct:0" id=%q/>`
 	receipt    = `<received xmlns="urn:xmpp:receipts" id="x"/>`
+
+	replyToLine    = `<body>I have</body><reply xmlns="urn:xmpp:reply:0" id=%q/>`
+	reactionToLine = `<reactions xmlns="urn:xmpp:reactions:0" id=%q>` +
+		`<reaction>👍</reaction></reactions>`
 )
 
 // countsSteps contains the steps of the random stories. No step would let a
@@ -220,6 +266,9 @@ var countsSteps = []struct {
 	}},
 	{"receipt", func(w *countsWorld) { w.send(receipt) }},
 	{"mention", func(w *countsWorld) { w.say("") }},
+	{"her line", (*countsWorld).ask},
+	{"reply", func(w *countsWorld) { w.answer(replyToLine) }},
+	{"reaction", func(w *countsWorld) { w.answer(reactionToLine) }},
 	{"call", func(w *countsWorld) {
 		w.lastCall = fmt.Sprint("c", w.stanzas)
 		w.send(`<propose xmlns="urn:xmpp:jingle-message:0" id=%q/>`, w.lastCall)
@@ -261,7 +310,7 @@ func playCounts(t *testing.T, seed int, hadSession bool) (steps, seen []string, 
 			accounts = 140
 		}
 		w := newCountsWorld(t, seed%len(countsSetups), accounts, hadSession)
-		for range 16 {
+		for range 19 {
 			step := countsSteps[r.IntN(len(countsSteps))]
 			pause := pauses[r.IntN(len(pauses))]
 			step.do(w)
@@ -383,6 +432,59 @@ func TestBlockTellsALoggedOutPhone(t *testing.T) {
 		require.Len(t, updates, 1)
 		assert.Equal(t, ClassPlain, updates[0].Class)
 		assert.Zero(t, updates[0].Unread)
+	})
+}
+
+// The user reads the only message elsewhere, an hour after it has rung.
+func TestLoggedOutPhoneLearnsOfEmptyBadge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCountsWorld(t, 0, 1, true)
+		require.Equal(t, 1, w.badge())
+		handle(t, w.Engine, Displayed{Account: w.users[0], Chat: "romeo@example.net"},
+			Ping{Account: w.users[0]})
+		synctest.Sleep(time.Minute)
+		updates := w.phones.Take()
+		require.Len(t, updates, 1)
+		assert.Zero(t, updates[0].Unread)
+		assert.True(t, updates[0].TellZero)
+	})
+}
+
+// A long fault of its push service has disabled the phone. A try has failed a
+// quarter of an hour ago, so the next alert waits, and rings after the repair.
+func TestLoggedOutPhoneKeepsItsLastTry(t *testing.T) {
+	for setup := range countsSetups {
+		synctest.Test(t, func(t *testing.T) {
+			w := newCountsWorld(t, setup, 1, true)
+			w.phones.SetReply(refusing("cancel", "internal-server-error"))
+			for _, pause := range []time.Duration{20 * time.Hour, 15 * time.Minute, time.Minute} {
+				w.write()
+				synctest.Sleep(pause)
+			}
+			w.phones.Take()
+			w.phones.SetReply(accept)
+			synctest.Sleep(6 * time.Hour)
+			assert.Len(t, w.phones.Take(), 1)
+		})
+	}
+}
+
+// Her laptop is late to acknowledge a channel's line. No queue has a message
+// that has rung, so a stop has nothing to store.
+func TestCountsAloneAreNotStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCountsWorld(t, 1, 1, true)
+		require.Equal(t, 1, w.badge())
+		w.open("laptop")
+		line := message("line")
+		line.From = "town@rooms.example.net/romeo"
+		line.Type = MessageGroupchat
+		line.Info = &ChatInfo{Nick: "Jule", Public: FactYes}
+		laptop := SessionID{Account: w.users[0], ID: "laptop"}
+		handle(t, w.Engine, AckDelayed{Session: laptop, Stanzas: []Stanza{line}})
+		w.close("laptop")
+		require.NoError(t, w.Close(t.Context()))
+		assert.Empty(t, snapshots(t, w.store.(Keeper)))
 	})
 }
 

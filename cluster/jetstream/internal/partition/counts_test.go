@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -21,7 +22,9 @@ type countsStory struct {
 	laptopIsOn, serviceIsDown bool
 	stanzas                   int
 	lastText, lastCall        string // the IDs of Romeo's latest ones
-	unread                    int    // the sum of all badges
+	ownLine                   string // the ID of the user's latest line, or empty
+	hasCounts                 bool
+	unread                    int // the sum of all badges
 }
 
 // send archives a message from Romeo, and returns its ID.
@@ -31,6 +34,31 @@ func (s *countsStory) send(format string, args ...any) string {
 	st := parsed(s.t, "chat", "romeo@example.net/a", id, fmt.Sprintf(format, args...))
 	s.happens(nodeA, push.ArchiveAdded{Account: julietsPhone.Account, Stanza: st})
 	return id
+}
+
+// say sends a line of a room that alerts only for mentions, and returns the
+// room's ID for it.
+func (s *countsStory) say(nick, children string, mentioned push.Fact) string {
+	const room = "town@rooms.example.net"
+	s.stanzas++
+	id := fmt.Sprint("m", s.stanzas)
+	children += fmt.Sprintf(`<stanza-id xmlns="urn:xmpp:sid:0" by=%q id=%q/>`, room, id)
+	st := parsed(s.t, "groupchat", room+"/"+nick, id, children)
+	st.Info = &push.ChatInfo{Nick: "Jule", Public: push.FactYes, Mentioned: mentioned}
+	s.happens(nodeA, push.RoomMessage{Account: julietsPhone.Account, Stanza: st})
+	return id
+}
+
+// answer lets somebody answer the user's line, or else an unknown one. An
+// account without counts forgets her line, so its host says that the answer is
+// for her.
+func (s *countsStory) answer(format string) {
+	mentioned := push.FactUnknown
+	if s.ownLine != "" && !s.hasCounts {
+		mentioned = push.FactYes
+	}
+	nick := fmt.Sprint("guest", s.stanzas) // a changed reaction would not alert again
+	s.say(nick, fmt.Sprintf(format, cmp.Or(s.ownLine, "unknown")), mentioned)
 }
 
 // observe lets time pass, and returns the publishes and the final state. If the
@@ -71,6 +99,16 @@ var countsSteps = []struct {
 		s.send(`<retract xmlns="urn:xmpp:message-retract:1" id=%q/>`, s.lastText)
 	}},
 	{"receipt", func(s *countsStory) { s.send(`<received xmlns="urn:xmpp:receipts" id="x"/>`) }},
+	{"her line", func(s *countsStory) {
+		s.ownLine = s.say("Jule", `<body>Who has the key?</body>`, push.FactUnknown)
+	}},
+	{"reply", func(s *countsStory) {
+		s.answer(`<body>I have</body><reply xmlns="urn:xmpp:reply:0" id=%q/>`)
+	}},
+	{"reaction", func(s *countsStory) {
+		s.answer(`<reactions xmlns="urn:xmpp:reactions:0" id=%q>` +
+			`<reaction>👍</reaction></reactions>`)
+	}},
 	{"call", func(s *countsStory) {
 		s.lastCall = fmt.Sprint("c", s.stanzas)
 		s.send(`<propose xmlns="urn:xmpp:jingle-message:0" id=%q/>`, s.lastCall)
@@ -101,17 +139,18 @@ var countsSteps = []struct {
 
 // playCounts plays the story of a seed, which begins at the given time after the
 // logout. It returns the steps, what was observed after each, and the sum of the
-// badges. The story ends within two days.
+// badges. The story ends within three days.
 func playCounts(t *testing.T, seed uint64, after time.Duration) ([]string, [][]string, int) {
 	// No sum of these pauses is close to the time at which an account is packed.
 	pauses := []time.Duration{4 * time.Minute, 32 * time.Minute, 3 * time.Hour}
 	r := rand.New(rand.NewPCG(seed, 0))
-	s := &countsStory{story: newStory(t)}
+	s := &countsStory{story: newStory(t), hasCounts: after < 3*24*time.Hour}
+	s.settings.AlertReactions = true
 	s.happens(nodeB, push.SessionClose{Session: julietsPhone})
 	s.skip(after)
 	var steps []string
 	var seen [][]string
-	for range 15 {
+	for range 18 {
 		step := countsSteps[r.IntN(len(countsSteps))]
 		pause := pauses[r.IntN(len(pauses))]
 		step.do(s)
