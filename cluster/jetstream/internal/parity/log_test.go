@@ -88,7 +88,7 @@ func TestEachRecordIsTested(t *testing.T) {
 		}
 	}
 	require.NotEmpty(t, texts)
-	tested := append(records, deviceProblem, oneRouter)
+	tested := append(records, deviceProblem)
 	for _, m := range texts {
 		isTested := slices.ContainsFunc(tested, func(r wantRecord) bool {
 			return strings.HasPrefix(r.text, m[1])
