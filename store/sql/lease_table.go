@@ -13,9 +13,8 @@ import (
 //
 // Each shelf with a holder has a leaseRecord. Its column key_id has the holder's
 // token, and is empty after the holder's end. Its state is a heartbeat: the
-// database's time in milliseconds, two numbers, and the holder's process. With
-// those numbers, earlier versions named the holder's connection. Zeros tell them
-// that there is none to look for.
+// database's time in milliseconds, two numbers, and the holder's process. The
+// numbers are written as zeros, and ignored.
 
 // leaseRow is the row of a shelf, as a survey has read it.
 type leaseRow struct {
