@@ -1,9 +1,13 @@
 package xmpp
 
 import (
-	"encoding/json"
+	"bytes"
+	"cmp"
 	"encoding/xml"
+	"fmt"
+	"html"
 	"log"
+	"slices"
 	"time"
 )
 
@@ -23,10 +27,7 @@ type archived struct {
 	Message []byte
 }
 
-const insert = `INSERT OR IGNORE INTO archive (owner, contact, id, time, message, waits)
-	VALUES (?, ?, ?, ?, ?, ?)`
-
-// row returns the arguments of insert. A message from its owner never waits.
+// row returns the columns after number. A message from its owner never waits.
 func (m archived) row(owner string, waits bool) []any {
 	e := Parse(m.Message)
 	contact := Bare(e.From)
@@ -34,7 +35,7 @@ func (m archived) row(owner string, waits bool) []any {
 		contact = Bare(e.To)
 		waits = false
 	}
-	return []any{owner, contact, m.ID, m.Time.UnixMilli(), m.Message, waits}
+	return []any{owner, contact, m.ID, m.Time.UnixMilli(), string(m.Message), waits}
 }
 
 // delay returns the element that has the time of m (XEP-0203).
@@ -43,18 +44,18 @@ func (m archived) delay() string {
 }
 
 // Archive adds a message to the archive of an account or a room. The message
-// must have id in its <stanza-id/>, and no other message may have that ID.
+// must contain id, which must be so random that no other stanza does by chance.
 func (d *Database) Archive(owner, id string, message []byte) error {
 	m := archived{ID: id, Time: time.Now(), Message: message}
-	_, err := d.db.Exec(insert, m.row(owner, true)...)
+	_, err := d.db.Exec(`INSERT INTO archive VALUES (NULL, ?, ?, ?, ?, ?, ?)`, m.row(owner, true)...)
 	return err
 }
 
 // Waiting returns the oldest messages that wait for a client of an account.
 // It leaves out those that are among the queued stanzas.
 func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, err error) {
-	page, err := d.find(`owner = ? AND waits AND id NOT IN (SELECT value FROM json_each(?))
-		ORDER BY number LIMIT ?`, account, stanzaIDs(queued), maxWaiting)
+	page, err := d.find(`owner = ? AND waits AND NOT instr(?, id) ORDER BY number LIMIT ?`,
+		account, string(bytes.Join(queued, nil)), maxWaiting)
 	if err != nil {
 		return nil, err
 	}
@@ -67,30 +68,80 @@ func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, 
 }
 
 // Confirm ends the wait of the messages among the stanzas that a client of an
-// account has received. If that fails, they only come again at the next login.
+// account has received. That includes the results of a query. If Confirm fails,
+// the next login only gets these messages again.
 func (d *Database) Confirm(account string, received [][]byte) {
-	_, err := d.db.Exec(`UPDATE archive SET waits = false
-		WHERE owner = ? AND waits AND id IN (SELECT value FROM json_each(?))`,
-		account, stanzaIDs(received))
-	if err != nil {
+	const update = `UPDATE archive SET waits = false WHERE owner = ? AND waits AND instr(?, id)`
+	if _, err := d.db.Exec(update, account, string(bytes.Join(received, nil))); err != nil {
 		log.Printf("%s can get a message twice: %v", account, err)
 	}
 }
 
-// stanzaIDs returns the archive's IDs in stanzas (XEP-0359), as a JSON array.
-func stanzaIDs(stanzas [][]byte) string {
-	ids := []string{}
-	for _, stanza := range stanzas {
-		var found struct {
-			IDs []Element `xml:"urn:xmpp:sid:0 stanza-id"`
-		}
-		_ = xml.Unmarshal(stanza, &found) // the server has written the stanza
-		for _, e := range found.IDs {
-			ids = append(ids, e.ID)
-		}
+// A query has the filters of XEP-0313 §4.1, and the paging of XEP-0059.
+type query struct {
+	XMLName xml.Name `xml:"urn:xmpp:mam:2 query"`
+	ID      string   `xml:"queryid,attr"`
+	Fields  []struct {
+		Name  string `xml:"var,attr"`
+		Value string `xml:"value"`
+	} `xml:"x>field"`
+	Max    uint    `xml:"set>max"`
+	After  string  `xml:"set>after"`
+	Before *string `xml:"set>before"` // an empty one asks for the last page
+}
+
+// Query returns the stanzas that answer a query for the archive of iq.To.
+func (d *Database) Query(iq Element) (stanzas [][]byte, err error) {
+	var q query
+	if err := xml.Unmarshal([]byte(iq.Inner), &q); err != nil || iq.Type != "set" {
+		return [][]byte{iq.Refusal("feature-not-implemented")}, nil
 	}
-	text, _ := json.Marshal(ids) // strings can be marshalled
-	return string(text)
+	page, isComplete, err := d.page(iq.To, q)
+	if err != nil {
+		return nil, err
+	}
+	var ids string
+	for _, m := range page {
+		const format = `<result xmlns="urn:xmpp:mam:2" queryid="%s" id="%s">` +
+			`<forwarded xmlns="urn:xmpp:forward:0">%s%s</forwarded></result>`
+		result := fmt.Sprintf(format, html.EscapeString(q.ID), m.ID, m.delay(), m.Message)
+		stanzas = append(stanzas, Stanza("message", "", iq.To, iq.From, result))
+		ids = fmt.Sprintf("<first>%s</first><last>%s</last>", page[0].ID, m.ID)
+	}
+	const format = `<fin xmlns="urn:xmpp:mam:2" complete="%t">` +
+		`<set xmlns="http://jabber.org/protocol/rsm">%s</set></fin>`
+	return append(stanzas, iq.Result(fmt.Sprintf(format, isComplete, ids))), nil
+}
+
+// page returns the messages that q asks for, oldest first. It reports whether
+// that page is the last one in the direction of q. A time or an ID that the
+// archive does not know sets no limit, so that a client misses no message.
+func (d *Database) page(owner string, q query) (page []archived, isComplete bool, err error) {
+	form := make(map[string]string)
+	for _, f := range q.Fields {
+		form[f.Name] = f.Value
+	}
+	size := int(min(cmp.Or(q.Max, maxPage), maxPage))
+	order := "ASC"
+	if q.Before != nil {
+		order = "DESC"
+	}
+	page, err = d.find(`owner = ? AND ? IN ('', contact)
+		AND time >= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
+		AND time <= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
+		AND number > coalesce((SELECT number FROM archive WHERE id = ?), 0)
+		AND number < coalesce((SELECT number FROM archive WHERE id = ?), 1e18)
+		ORDER BY number `+order+` LIMIT ?`,
+		owner, Bare(form["with"]), form["start"], form["end"], q.After, q.Before, size+1)
+	if err != nil {
+		return nil, false, err
+	}
+	isComplete = len(page) <= size
+	page = page[:min(len(page), size)]
+	if q.Before != nil {
+		slices.Reverse(page)
+	}
+	return page, isComplete, nil
 }
 
 // find returns the messages that match an SQL condition.

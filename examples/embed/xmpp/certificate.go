@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/net/idna"
 )
@@ -40,7 +41,8 @@ func (f *certificateFiles) open() error {
 func (o Options) Certificate() (*tls.Certificate, error) {
 	previous := o.files.inUse.Load()
 	next, err := o.files.read()
-	if err == nil && verify(previous) == nil {
+	// A private authority fails both checks, and must not prevent a renewal.
+	if err == nil && (verify(previous) == nil || time.Now().After(next.Leaf.NotAfter)) {
 		err = verify(next)
 	}
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"github.com/xmpp-push/push/store/sql/sqlite"
@@ -27,17 +26,14 @@ const schema = `
 		contact TEXT NOT NULL,     -- the bare JID of the other party
 		id      TEXT NOT NULL UNIQUE,
 		time    INTEGER NOT NULL,  -- in milliseconds since 1970
-		message BLOB NOT NULL,
+		message TEXT NOT NULL,
 		waits   BOOLEAN NOT NULL); -- set until a client confirms the message
 	CREATE INDEX IF NOT EXISTS by_owner ON archive (owner);
 	CREATE INDEX IF NOT EXISTS waiting ON archive (owner) WHERE waits;`
 
-// OpenDatabase opens the database in the folder dir, and creates both if
+// OpenDatabase opens the database in the folder dir, and creates its file if
 // necessary. The caller must close it.
 func OpenDatabase(dir string) (*Database, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
-	}
 	file := filepath.Join(dir, "server.db")
 	db, err := sqlite.Open(file)
 	if err != nil {

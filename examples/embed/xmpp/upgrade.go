@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 )
 
@@ -14,7 +13,7 @@ import (
 // this.
 func upgrade(db *sql.DB, file string) error {
 	text, err := os.ReadFile(file)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
@@ -27,33 +26,23 @@ func upgrade(db *sql.DB, file string) error {
 	if err := json.Unmarshal(text, &old); err != nil {
 		return fmt.Errorf("reading %s: %w", file, err)
 	}
-	archives := make(map[string][]archived) // by owner
+	rows := [][]any{}
 	for address, account := range old.Accounts {
-		archives[address] = account.Archive
-	}
-	for _, m := range old.Room {
-		room := Bare(Parse(m.Message).From)
-		archives[room] = append(archives[room], m)
-	}
-
-	tx, err := db.Begin()
-	if err != nil {
-		return err
-	}
-	defer tx.Rollback()
-	_, err = tx.Exec(`INSERT OR IGNORE INTO accounts
-		SELECT key, json_remove(value, '$.Archive') FROM json_each(?, '$.Accounts')`, string(text))
-	if err != nil {
-		return err
-	}
-	for owner, messages := range archives {
-		for _, m := range messages {
-			if _, err := tx.Exec(insert, m.row(owner, false)...); err != nil {
-				return err
-			}
+		for _, m := range account.Archive {
+			rows = append(rows, m.row(address, false))
 		}
 	}
-	if err := tx.Commit(); err != nil {
+	for _, m := range old.Room {
+		rows = append(rows, m.row(Bare(Parse(m.Message).From), false))
+	}
+	archive, _ := json.Marshal(rows) // each column can be marshalled
+	_, err = db.Exec(`
+		INSERT OR IGNORE INTO accounts
+			SELECT key, json_remove(value, '$.Archive') FROM json_each(?1, '$.Accounts');
+		INSERT OR IGNORE INTO archive
+			SELECT NULL, value->>0, value->>1, value->>2, value->>3, value->>4, value->>5
+			FROM json_each(?2)`, string(text), string(archive))
+	if err != nil {
 		return err
 	}
 	return os.Remove(file)
