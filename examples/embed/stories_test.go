@@ -59,6 +59,15 @@ func (s *story) restart() {
 	s.startIn(s.dir)
 }
 
+// crash starts a new server on the files that a crash would leave now.
+func (s *story) crash() {
+	synctest.Wait()
+	crashed := s.TempDir()
+	require.NoError(s, os.CopyFS(crashed, os.DirFS(s.dir)))
+	require.NoError(s, s.stop())
+	s.startIn(crashed)
+}
+
 // rings returns the number of publishes since its last call, and in the next
 // two minutes.
 func (s *story) rings() int {
@@ -168,6 +177,15 @@ var (
 	query = `<query xmlns="urn:xmpp:mam:2"/>`
 )
 
+const (
+	newPassword = `<query xmlns="jabber:iq:register"><password>new</password></query>`
+	muteRomeo   = `<pubsub xmlns="http://jabber.org/protocol/pubsub">` +
+		`<publish node="urn:xmpp:bookmarks:1"><item id="romeo@example.net">` +
+		`<conference xmlns="urn:xmpp:bookmarks:1"><extensions>` +
+		`<notify xmlns="urn:xmpp:notification-settings:1"><never/></notify>` +
+		`</extensions></conference></item></publish></pubsub>`
+)
+
 func TestRoom(t *testing.T) {
 	play(t, func(t *testing.T, s *story) {
 		phone, laptop, nurse := s.phone(), s.connect("juliet", "laptop"), s.connect("nurse", "laptop")
@@ -248,7 +266,6 @@ func TestResumeOfAnotherAccount(t *testing.T) {
 }
 
 func TestSignOut(t *testing.T) {
-	const change = `<query xmlns="jabber:iq:register"><password>new</password></query>`
 	play(t, func(t *testing.T, s *story) {
 		stolen := s.phone()
 		stolen.Drop()
@@ -256,7 +273,7 @@ func TestSignOut(t *testing.T) {
 		unfinished, err := peer.Connect(s.dial(), login)
 		require.NoError(t, err)
 
-		assert.Equal(t, "result", s.set(s.connect("juliet", "laptop"), domain, change))
+		assert.Equal(t, "result", s.set(s.connect("juliet", "laptop"), domain, newPassword))
 		assert.Error(t, unfinished.EnableSM(t.Context()), "a login that began before")
 		s.romeoWrites("one")
 		assert.Zero(t, s.rings())
@@ -269,7 +286,6 @@ func TestSignOut(t *testing.T) {
 	})
 }
 
-// A crash leaves the files as they were while the server ran.
 func TestCrashRestoresNoOldQueue(t *testing.T) {
 	play(t, func(t *testing.T, s *story) {
 		phone := s.phone()
@@ -283,13 +299,28 @@ func TestCrashRestoresNoOldQueue(t *testing.T) {
 		phone.Close()
 		require.Zero(t, s.rings())
 
-		crashed := t.TempDir()
-		require.NoError(t, os.CopyFS(crashed, os.DirFS(s.dir)))
-		require.NoError(t, s.stop())
-		s.startIn(crashed)
+		s.crash()
 		assert.Zero(t, s.rings(), "she has read the message")
 		s.romeoWrites("two")
 		assert.Equal(t, 1, s.rings(), "her account and her device remain")
+	})
+}
+
+// The server saves her account while a message is in the phone's queue.
+func TestCrashRestoresNoSavedQueue(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		phone.Drop()
+		s.romeoWrites("one")
+		require.Equal(t, 1, s.rings())
+		s.write(s.connect("juliet", "laptop"), join)
+		phone, err := phone.Resume(s.dial())
+		require.NoError(t, err)
+
+		s.crash()
+		assert.Zero(t, s.rings(), "she has read the message")
+		_, err = phone.Resume(s.dial())
+		assert.Error(t, err, "the session's counts are outdated")
 	})
 }
 
@@ -299,10 +330,7 @@ func TestListedAccountSurvivesCrash(t *testing.T) {
 		s.users = map[string]string{juliet: "secret", "romeo@" + domain: "secret"}
 		s.restart()
 		s.phone().Close()
-		crashed := t.TempDir()
-		require.NoError(t, os.CopyFS(crashed, os.DirFS(s.dir)))
-		require.NoError(t, s.stop())
-		s.startIn(crashed)
+		s.crash()
 		s.romeoWrites("one")
 		assert.Equal(t, 1, s.rings())
 	})
@@ -350,7 +378,7 @@ func TestOperatorChangesPassword(t *testing.T) {
 		synctest.Wait()
 		s.restart()
 		phone, err := logIn(s.dial(), "juliet", "own", "phone")
-		require.NoError(t, err, "the same command line keeps her own password")
+		require.NoError(t, err, "the same list keeps her own password")
 		require.NoError(t, phone.EnablePush(t.Context(), "push.example.net", "token", ""))
 		phone.Drop()
 
@@ -416,6 +444,28 @@ func TestSubscriptionRequest(t *testing.T) {
 	})
 }
 
+// By default, slixmpp approves each request, and asks in return. That ends only
+// if the server drops the request of an approved contact (RFC 6121 §3.1.3).
+func TestApprovedContact(t *testing.T) {
+	presence := func(typ, name string) string {
+		return `<presence type="` + typ + `" to="` + name + `@` + domain + `"/>`
+	}
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		s.write(s.connect("romeo", "orchard"), presence("subscribe", "juliet"))
+		s.write(phone, presence("subscribed", "romeo")+presence("subscribed", "nurse"))
+		phone.Close()
+		s.crash()
+		romeo := s.connect("romeo", "orchard")
+		s.write(romeo, presence("subscribe", "juliet"))
+		assert.Zero(t, s.rings())
+		s.write(romeo, presence("unsubscribe", "juliet")+presence("subscribe", "juliet"))
+		assert.Equal(t, 1, s.rings(), "he has left, and asks again")
+		s.write(s.connect("nurse", "laptop"), presence("subscribe", "juliet"))
+		assert.Equal(t, 1, s.rings(), "nobody is approved in advance")
+	})
+}
+
 const command = `<command xmlns="http://jabber.org/protocol/commands" node="register-push-fcm"/>`
 
 func TestUndeliverableStanzas(t *testing.T) {
@@ -435,6 +485,10 @@ func TestUndeliverableStanzas(t *testing.T) {
 
 		s.write(romeo, `<message type="chat" to="nurse@example.net"><body>Hi</body></message>`)
 		assert.NotNil(t, s.next(romeo, has("remote-server-not-found")))
+		s.write(romeo, `<message type="chat" to="nobody@`+domain+`"><body>Hi</body></message>`)
+		assert.NotNil(t, s.next(romeo, has("service-unavailable")))
+		s.write(romeo, line)
+		assert.NotNil(t, s.next(romeo, has("service-unavailable")), "he has not joined")
 	})
 }
 

@@ -1,0 +1,131 @@
+package main
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/xmpp-push/push/internal/system/peer"
+)
+
+// unmanagedPhone returns Juliet's phone, which has enabled push, but not stream
+// management. It answers pings.
+func (s *story) unmanagedPhone() (*peer.Client, *recorder) {
+	conn := &recorder{Conn: s.dial()}
+	c, err := peer.Connect(conn, peer.Login{
+		Domain: domain, User: "juliet", Password: "secret", Resource: "phone", Answers: true,
+	})
+	require.NoError(s, err)
+	require.NoError(s, c.EnablePush(s.Context(), "push.example.net", "token", ""))
+	return c, conn
+}
+
+func (s *story) hasSession(jid string) (found bool) {
+	synctest.Wait()
+	withSession(s.server, jid, func(*session) { found = true })
+	return found
+}
+
+// Fluux, Siskin and Snikket log in like this, as XEP-0198 §3 allows.
+func TestStanzasBeforeStreamManagement(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone, conn := s.unmanagedPhone()
+		s.write(phone, `<iq type="get" id="r"><query xmlns="jabber:iq:roster"/></iq>`+
+			`<presence/><enable xmlns="urn:xmpp:sm:3" resume="true"/>`)
+		assert.Regexp(t, `id="r" type="result"><query xmlns="jabber:iq:roster"`, conn.read.String())
+		s.write(phone, `<presence/>`)
+		s.romeoWrites("one")
+		assert.Zero(t, s.rings(), "the app is open")
+		assert.NotContains(t, conn.read.String(), "<ping ")
+
+		phone.Drop()
+		s.romeoWrites("two")
+		assert.Equal(t, 1, s.rings())
+		phone, err := phone.Resume(s.dial())
+		require.NoError(t, err)
+		assert.EqualValues(t, 1, phone.ResumedAt, "only stanzas after <enable/> count")
+		assert.Equal(t, []string{"one", "two"}, s.texts(phone, has("body")))
+	})
+}
+
+func TestWithoutStreamManagement(t *testing.T) {
+	for name, c := range map[string]struct {
+		play  func(*story, *peer.Client)
+		rings int // also the number of messages that the next login gets
+	}{
+		"it answers a ping": {func(s *story, phone *peer.Client) {
+			s.romeoWrites("one")
+			time.Sleep(2 * time.Second)
+			phone.Drop()
+		}, 0},
+		"it logs out": {func(s *story, phone *peer.Client) {
+			s.romeoWrites("one")
+			s.write(phone, `</stream:stream>`)
+		}, 0},
+		"it loses its connection": {func(s *story, phone *peer.Client) {
+			s.romeoWrites("one")
+			phone.Drop()
+		}, 1},
+		"it hangs at a message": {func(s *story, phone *peer.Client) {
+			phone.Abandon()
+			s.romeoWrites("one")
+			time.Sleep(pingTime + 2*time.Second)
+		}, 1},
+		"it hangs while idle": {func(s *story, phone *peer.Client) {
+			phone.Abandon()
+			time.Sleep(time.Minute + pingTime)
+		}, 0},
+		"the server restarts": {func(s *story, _ *peer.Client) {
+			s.romeoWrites("one")
+			s.restart()
+		}, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			play(t, func(t *testing.T, s *story) {
+				phone, conn := s.unmanagedPhone()
+				require.Zero(t, s.rings())
+				require.True(t, s.hasSession(phone.JID), "it has answered the pings")
+				c.play(s, phone)
+				assert.False(t, s.hasSession(phone.JID))
+				assert.Equal(t, c.rings, s.rings())
+				assert.NotContains(t, conn.read.String(), "<r ")
+				phone = s.phone()
+				s.write(phone, `<presence/>`)
+				assert.Len(t, s.texts(phone, has("body")), c.rings)
+			})
+		})
+	}
+}
+
+// After a resumption, the client would send the same text again.
+func TestMalformedXMLEndsSession(t *testing.T) {
+	for _, text := range []string{`<message><body></message>`, `<a h="x"/>`, "<a>\xff</a>", `&x;`} {
+		play(t, func(t *testing.T, s *story) {
+			conn := &recorder{Conn: s.dial()}
+			phone, err := logIn(conn, "juliet", "secret", "phone")
+			require.NoError(t, err)
+			s.write(phone, text)
+			assert.Contains(t, conn.read.String(), "<stream:error><not-well-formed ", text)
+			assert.False(t, s.hasSession(phone.JID))
+		})
+	}
+}
+
+func TestLossWithinStanzaKeepsSession(t *testing.T) {
+	const stanza = `<message to="a@b"><body>é &lt;</body></message>`
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		for n := 1; n < len(stanza); n++ {
+			synctest.Wait() // for its acknowledgements
+			s.write(phone, stanza[:n])
+			phone.Drop()
+			synctest.Wait()
+			var err error
+			phone, err = phone.Resume(s.dial())
+			require.NoError(t, err, "%q", stanza[:n])
+		}
+	})
+}
