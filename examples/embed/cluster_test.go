@@ -29,7 +29,7 @@ func buildNode(t *testing.T) (binary string) {
 	imports := strings.NewReplacer(
 		`sqlstore "github.com/xmpp-push/push/store/sql"`, `"github.com/xmpp-push/push/cluster/jetstream"`,
 		`"github.com/xmpp-push/push/store/sql/sqlite"`,
-		`"github.com/xmpp-push/push/cluster/jetstream/embedded"; "strings"`)
+		`"github.com/xmpp-push/push/cluster/jetstream/embedded"; "os"; "strings"`)
 
 	dir := t.TempDir()
 	binary = filepath.Join(dir, "node")

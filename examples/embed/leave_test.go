@@ -129,7 +129,8 @@ func TestLeaveRoom(t *testing.T) {
 					`<x xmlns="jabber:x:conference" jid="`+room+`"/></message>`)
 				assert.Equal(t, 1, s.rings(), "an invitation")
 				s.fromRemote([]byte(`<message from="` + room + `" to="` + juliet + `">` +
-					`<x xmlns="` + xmpp.NSRoom + `#user"><invite from="romeo@example.net"/></x></message>`))
+					`<x xmlns="` + xmpp.NSRoom + `#user">` +
+					`<invite from="romeo@example.net"/></x></message>`))
 				assert.Equal(t, 1, s.rings(), "an invitation through the room")
 			})
 		})

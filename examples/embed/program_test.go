@@ -129,7 +129,8 @@ var changes = []struct {
 			return askFor(ctx, c, muteRomeo)
 		},
 		func(s *story, name string) {
-			const format = `<message type="chat" from="%s@example.net" to="%s@%s"><body>Hi</body></message>`
+			const format = `<message type="chat" from="%s@example.net" to="%s@%s">` +
+				`<body>Hi</body></message>`
 			s.rings()
 			s.fromRemote(fmt.Appendf(nil, format, "romeo", name, domain))
 			assert.Zero(s, s.rings(), "%s has muted him", name)
@@ -146,7 +147,8 @@ var changes = []struct {
 			return err
 		},
 		func(s *story, name string) {
-			assert.Equal(s, "result", s.set(s.connect(name, "laptop"), room, query), "member %s", name)
+			member := s.connect(name, "laptop")
+			assert.Equal(s, "result", s.set(member, room, query), name)
 		},
 	},
 }

@@ -105,7 +105,8 @@ func checkFolder(t *testing.T, sample string) {
 		} {
 			require.Equal(t, "result", s.set(phone, owner, query))
 			var got []string
-			for e := s.next(phone, has("forwarded")); e != nil; e = s.next(phone, has("forwarded")) {
+			isResult := has("forwarded")
+			for e := s.next(phone, isResult); e != nil; e = s.next(phone, isResult) {
 				got = append(got, peer.BodyOf(e))
 			}
 			assert.Equal(t, want, got)

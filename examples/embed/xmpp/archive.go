@@ -46,8 +46,8 @@ func (m archived) delay() string {
 // Archive adds a message to the archive of an account or a room. The message
 // must contain id, which must be so random that no other stanza does by chance.
 func (d *Database) Archive(owner, id string, message []byte) error {
-	m := archived{ID: id, Time: time.Now(), Message: message}
-	_, err := d.db.Exec(`INSERT INTO archive VALUES (NULL, ?, ?, ?, ?, ?, ?)`, m.row(owner, true)...)
+	row := archived{ID: id, Time: time.Now(), Message: message}.row(owner, true)
+	_, err := d.db.Exec(`INSERT INTO archive VALUES (NULL, ?, ?, ?, ?, ?, ?)`, row...)
 	return err
 }
 

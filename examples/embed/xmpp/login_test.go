@@ -42,8 +42,8 @@ func TestBadInputBeforeLogin(t *testing.T) {
 				go io.WriteString(near, text)
 				answer, err := io.ReadAll(near)
 				require.NoError(t, err)
-				assert.Regexp(t, `^<stream:stream .*<stream:error><`+condition+` .*</stream:stream>$`,
-					string(answer), stage)
+				want := `^<stream:stream .*<stream:error><` + condition + ` .*</stream:stream>$`
+				assert.Regexp(t, want, string(answer), stage)
 			})
 		}
 	}

@@ -101,7 +101,8 @@ func (o *operator) start(more ...string) (Options, error) {
 	defer func() { os.Args, flag.CommandLine = args, flags }()
 	flag.CommandLine = flag.NewFlagSet("embed", flag.PanicOnError)
 	os.Args = append([]string{"embed", "-dir", o.dir, "-domain", ownDomain,
-		"-certificate", filepath.Join(o.dir, "chain"), "-key", filepath.Join(o.dir, "key")}, more...)
+		"-certificate", filepath.Join(o.dir, "chain"),
+		"-key", filepath.Join(o.dir, "key")}, more...)
 	return ParseFlags("example.com")
 }
 
@@ -116,7 +117,7 @@ func (o *operator) uses(options Options, want *signer) {
 func TestSpoiltCertificate(t *testing.T) {
 	next := sign(issuer(), ownDomain, false, time.Hour)
 	expired := sign(issuer(), ownDomain, false, -time.Hour)
-	foreign := sign(issuer(), "other.example.org", false, time.Hour)
+	foreign := sign(issuer(), "example.net", false, time.Hour)
 	for name, c := range map[string]struct {
 		key    *signer
 		chain  string
@@ -125,7 +126,7 @@ func TestSpoiltCertificate(t *testing.T) {
 	}{
 		"only the key is new": {next, expired.pem(), "does not match", false},
 		"half written":        {next, next.pem()[:100], "PEM", false},
-		"of another domain":   {foreign, foreign.pem() + issuer().pem(), "other.example.org", false},
+		"of another domain":   {foreign, foreign.pem() + issuer().pem(), "example.net", false},
 		"without its chain":   {next, next.pem(), "chain is missing", true},
 		"expired":             {expired, expired.pem() + issuer().pem(), "has expired", true},
 	} {
