@@ -114,12 +114,9 @@ type Heartbeat struct {
 	Lease time.Duration // the node's own lease
 	// Settings is a hash of the settings that must be the same on every node.
 	Settings uint64
-	// Quick is always set. During an upgrade, the old nodes read it, and would
-	// wait longer for a node without it.
-	Quick   bool
-	Up      time.Duration // how long the node has been running
-	Version int           // the latest format version that the node can read
-	Writes  int           // the format version that the node writes
+	Up       time.Duration // how long the node has been running
+	Version  int           // the latest format version that the node can read
+	Writes   int           // the format version that the node writes
 	// Joining is set while the node takes no partitions yet. Until then, the
 	// other nodes own its share.
 	Joining bool
@@ -375,7 +372,6 @@ func (m *Members) Heartbeat(now time.Time, leaving bool) *Heartbeat {
 	b := &Heartbeat{
 		Origin:  m.me,
 		Lease:   m.ownLease,
-		Quick:   true,
 		Up:      now.Sub(m.started),
 		Version: Version,
 		Leaving: leaving,

@@ -250,9 +250,9 @@ func TestSilentOfIncarnation(t *testing.T) {
 // least half of the nodes are known to be alive.
 func TestReceiversWithSilentNodes(t *testing.T) {
 	const lease = 4 * time.Second
-	b, c, d := &Heartbeat{Origin: Origin{"b", 1}, Version: 1, Quick: true}, &Heartbeat{
-		Origin: Origin{"c", 1}, Version: 1, Quick: true,
-	}, &Heartbeat{Origin: Origin{"d", 1}, Version: 1, Quick: true}
+	b, c, d := &Heartbeat{Origin: Origin{"b", 1}, Version: 1}, &Heartbeat{
+		Origin: Origin{"c", 1}, Version: 1,
+	}, &Heartbeat{Origin: Origin{"d", 1}, Version: 1}
 	for _, s := range []struct {
 		name  string
 		alive []*Heartbeat // from nodes that keep sending heartbeats
