@@ -6,7 +6,7 @@ const calls = new BroadcastChannel('calls');
 
 /**
  * A Summary is a push message, with its time of arrival in milliseconds.
- * @typedef {{type?: string, title: string, to?: string, time: number}} Summary
+ * @typedef {{type?: string, title: string, to?: string, timestamp?: number, time: number}} Summary
  */
 
 /**
@@ -57,8 +57,10 @@ self.addEventListener('push', event => {
         old.close();
       }
     }
-    await self.registration.showNotification(m.title,
-      { body: m.body, data: m, tag, renotify: !!tag, requireInteraction: m.type === 'call' });
+    await self.registration.showNotification(m.title, {
+      body: m.body, data: m, tag, renotify: !!tag, requireInteraction: m.type === 'call',
+      timestamp: m.timestamp,
+    });
     if (rings) calls.postMessage(m.call);
   }));
 });
