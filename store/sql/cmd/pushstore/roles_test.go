@@ -45,6 +45,7 @@ func TestSeparateAdministrator(t *testing.T) {
 
 	execute("CREATE ROLE xmpp LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC")
 	followPage()
+	m.eraseLog("README.md")
 
 	// The server has made its own tables, in its own schema.
 	execute("CREATE SCHEMA AUTHORIZATION xmpp; ALTER ROLE xmpp SET search_path = xmpp")
@@ -79,11 +80,29 @@ func TestRecipe(t *testing.T) {
 	m.shell("psql -U postgres -c 'CREATE ROLE admin LOGIN CREATEROLE CREATEDB'")
 
 	out := strings.Fields(m.shell(commandsOf(t, "../../../../docs/operators.md", "CREATE ROLE")))
-	s := use(t, out[len(out)-1])
+	database := out[len(out)-1]
+	readme, err := filepath.Abs("README.md")
+	require.NoError(t, err)
+	s := use(t, database)
 	addDevice(t, s, juliet, "n1", 0)
 	silently(t, "migrate", "-index-tokens")
 	silently(t, "backup", "saved.db")
 	silently(t, "purge", "-service", "push.example.net")
 	silently(t, "restore", "saved.db")
 	assert.Contains(t, silently(t, "list"), juliet)
+
+	silently(t, "purge", "-account", juliet)
+	m.env = append(m.env, "PUSH_DATABASE="+database)
+	m.eraseLog(readme)
+}
+
+// eraseLog takes the README's step for the log of changes, which must then have
+// lost its hashes and times.
+func (m *move) eraseLog(readme string) {
+	m.t.Helper()
+	const count = `psql -At "$PUSH_DATABASE" ` +
+		`-c 'SELECT count(*) FROM push_changes WHERE tag <> 0 OR enabled <> 0'`
+	require.NotEqual(m.t, "0\n", m.shell(count))
+	m.shell(commandsOf(m.t, readme, "UPDATE push_changes"))
+	assert.Equal(m.t, "0\n", m.shell(count))
 }

@@ -90,7 +90,7 @@ var commonRoutines = []routine{
 		"give juliet; sql 'DELETE FROM push_changes'",
 	}},
 	{name: "the log is blanked, as for an erasure", steps: []string{
-		`give romeo; sql "$(grep -o 'UPDATE push_changes[^` + "`" + `]*' "$README")"`,
+		`give romeo; sql "$(grep -o "UPDATE push_changes[^']*" "$README")"`,
 	}},
 }
 
