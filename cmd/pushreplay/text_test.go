@@ -59,8 +59,8 @@ func TestDescribeLine(t *testing.T) {
 			trace.Line{Kind: "drop", Events: []uint64{1, 2, 3, 4, 5, 6, 7}},
 			"dropped a@b p/n: 1 stanza, why  of #1 #2 #3 #4 #5 and 2 more",
 		},
-		{trace.Line{Kind: "difference", Type: "ping", Event: 3}, "≠  #3 p/n ping why"},
-		{trace.Line{Kind: "difference", Type: "reply"}, "≠  p/n reply why"},
+		{trace.Line{Kind: "difference", Type: "ping", Event: 3}, "≠  #3 p/n ping differs .*: why"},
+		{trace.Line{Kind: "difference", Type: "reply"}, "≠  p/n reply differs .*: why"},
 		{trace.Line{Kind: "resume-timeout", Seconds: new(int64(60))}, "for 1m0s: why"},
 		{trace.Line{Kind: "resume-timeout", Seconds: new(int64(0))}, "normal time: why"},
 	} {
