@@ -24,7 +24,7 @@ func (p *Handler) searchForm(w http.ResponseWriter, r *http.Request, operator, n
 		return
 	}
 	text := r.PostForm.Get("q")
-	if name != "find" || token.Hide(text) == text {
+	if name != "find" || !token.IsIn(text) {
 		p.redirect(w, name+"?"+changeQuery(r.PostForm, "q", token.Hide(text)).Encode())
 		return
 	}
@@ -92,7 +92,7 @@ func (p *Handler) showHolders(w http.ResponseWriter, r *http.Request, v holdersP
 	switch masked := token.Masked(v.node); {
 	case len(v.Holders) == 1 && v.Unsearched == "":
 		p.redirect(w, v.Holders[0].To)
-	case v.Asked != masked && v.Asked != token.Hide(v.Asked):
+	case v.Asked != masked && token.IsIn(v.Asked):
 		p.redirect(w, pageURL("find", "q", masked, "at", formText(at)))
 	case r.Method == http.MethodPost: // a browser could not go back to the page
 		p.redirect(w, pageURL("find", "q", v.Asked, "at", formText(at)))

@@ -33,6 +33,16 @@ var pastes = map[string]string{
 	"level=WARN account=juliet@example.com node=7c1d0f…9e21 cause=gone":         ofApple,
 	"<7c1d0f3a 9be24468 a1f05c7e 93d2b641 7f08ce55 a3b94d12 e6c07a8f 4b3d9e21>": ofApple,
 	"{length = 32, bytes = 0x7c1d0f3a 9be24468 ... e6c07a8f 4b3d9e21 }":         ofApple,
+
+	// These are rows of sqlite3, of psql and of an import's file.
+	"juliet@example.com|push.example.net|" + ofApple + "|||/phone|1767225600000000000|0": ofApple,
+	"juliet|away@irc.example.com|push.example.net|" + ofGoogle:                           ofGoogle,
+	" juliet@example.com | push.example.net | " + ofGoogle:                               ofGoogle,
+	"2,1767225600,juliet@example.com,push.example.net," + ofApple + ",<x/>":              ofApple,
+	`"juliet@example.com";"push.example.net";"` + ofGoogle + `"`:                         ofGoogle,
+	ofApple + "|juliet@example.com":                                                      ofApple,
+	ofGoogle + "|juliet@example.com":                                                     ofGoogle,
+	ofGoogle + "\tjuliet@example.com":                                                    ofGoogle,
 }
 
 func TestPastedTokenMeansItsNode(t *testing.T) {
@@ -59,8 +69,37 @@ func TestHideLeavesNames(t *testing.T) {
 	for _, text := range []string{
 		"Juliet.Capulet1597OfVerona@example.com 14:02", "eu1.prod.push.example.net",
 		"cancel/internal-server-error", "juliet 2026-01-31 14:02", Short(ofApple),
+		"JulietCapulet1597OfVerona|away%irc.example.net@irc.example.com",
+		"juliet@example.com/0b7f4c1e-52d9-4a63-9e08-c3a1d6f27b45",
 	} {
 		assert.Equal(t, text, Hide(text))
+	}
+}
+
+func TestHideFindsTokenAtAnyJoint(t *testing.T) {
+	for _, joint := range strings.Split(`|,;:/&"'<>( `, "") {
+		for _, node := range []string{ofApple, ofGoogle} {
+			assert.NotContains(t, Hide("juliet@example.com"+joint+node), node[24:32], joint)
+			assert.NotContains(t, Hide(node+joint+"juliet@example.com"), node[24:32], joint)
+		}
+	}
+}
+
+func TestFindAddress(t *testing.T) {
+	const juliet = "juliet@example.com"
+	for text, want := range map[string]string{
+		"account=" + juliet: juliet,
+		`level=WARN account="` + juliet + `" cause=gone`: juliet,
+		"Ask " + juliet + ".":                            juliet,
+		juliet + "/phone, please":                        juliet,
+		juliet + "|push.example.net|phone":               juliet,
+		"2|1767225600|" + juliet:                         juliet,
+		"juliet|away@irc.example.com,":                   "juliet|away@irc.example.com",
+		"jülchen@bücher.example;":                        "jülchen@bücher.example",
+		"juliet @example.com":                            "",
+		"juliet@":                                        "",
+	} {
+		assert.Equal(t, want, FindAddress(text), text)
 	}
 }
 
@@ -71,6 +110,6 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		Parse(text).Matches(ofApple)
 		hidden := Hide(text)
-		assert.False(t, hasToken(hidden), hidden)
+		assert.Empty(t, findToken(hidden), hidden)
 	})
 }
