@@ -261,8 +261,9 @@ func TestEnableAgainOnUsersPage(t *testing.T) {
 			s.shows("", "2 devices are disabled")
 
 			page := s.get(userPage).Body.String()
-			s.shows(s.press(page, "revive"), "1 user", "Notifications are on for 1 device")
-			s.shows(s.press(page, "revive"), "No disabled device matched")
+			s.shows(s.press(page, "revive"), "enabled phone again",
+				"operator night watch enabled phone", "Notifications are on for 1 device")
+			s.shows(userPage+"&view=events", "phone enabled again by night watch")
 			s.shows("", "1 device is disabled")
 			s.lacks(servicesPage, "not been tried since") // it still has a disabled device
 			s.shows(s.press(s.get(servicesPage).Body.String(), "revive"), "not been tried since")

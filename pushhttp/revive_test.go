@@ -64,7 +64,10 @@ func TestEnableAgainChangesTheDevicesThatItNames(t *testing.T) {
 		assert.Contains(s.t, question, "device at "+appServer)
 		assert.NotRegexp(s.t, "tablet|watch", question)
 
-		assert.Contains(s.t, s.notice(s.press(page, "revive")), "were enabled again")
+		notice := s.notice(s.press(page, "revive"))
+		assert.Contains(s.t, notice, "phone")
+		assert.Contains(s.t, notice, "device at "+appServer)
+		assert.NotRegexp(s.t, "tablet|watch", notice)
 		assert.Equal(s.t, []string{"tablet"}, s.disabled(juliet))
 		assert.Equal(s.t, []string{"phone"}, s.disabled(nurse))
 	})
@@ -80,6 +83,10 @@ func TestEnableAgainRefusesOutdatedForm(t *testing.T) {
 		}
 		assert.Equal(s.t, http.StatusConflict, s.post("revive", form).Code)
 		assert.Len(s.t, s.disabled(juliet), 2)
+
+		form.Add("of", deviceKey(push.Key{Service: appServer, Node: "tablet"}))
+		assert.Equal(s.t, http.StatusSeeOther, s.post("revive", form).Code)
+		assert.Equal(s.t, http.StatusConflict, s.post("revive", form).Code, "both are enabled")
 	})
 }
 
@@ -112,13 +119,18 @@ func TestEnabledAgainEndsWithNextRefusal(t *testing.T) {
 			s.lose(appServer, "phone", errLost)
 			page := s.get(address).Body.String()
 			enabled := s.press(page, "revive")
-			unmatched := s.press(page, "revive")
+			notices := map[string]string{enabled: "enabled"}
+			if address == servicesPage {
+				notices[s.press(page, "revive")] = "No disabled device"
+			}
 			time.Sleep(time.Hour)
-			assert.Contains(s.t, s.notice(enabled), "enabled", address)
-			assert.Contains(s.t, s.notice(unmatched), "No disabled device", address)
+			for next, want := range notices {
+				assert.Contains(s.t, s.notice(next), want, address)
+			}
 			s.write()
-			assert.Empty(s.t, s.notice(enabled), address)
-			assert.Empty(s.t, s.notice(unmatched), address)
+			for next := range notices {
+				assert.Empty(s.t, s.notice(next), address)
+			}
 		})
 	}
 }
@@ -129,6 +141,17 @@ func TestEnabledAgainEndsWithRemoval(t *testing.T) {
 		next := s.press(s.get(userPage).Body.String(), "revive")
 		s.raise(push.PushDisable{Session: push.SessionID{Account: juliet}, Key: phone})
 		assert.Empty(s.t, s.notice(next))
+	})
+}
+
+func TestEnableAgainSaysThatPeriodWasTooShort(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, "phone", errLost)
+		time.Sleep(2 * aDay)
+		w := s.post("revive", url.Values{"service": {appServer}, "since": {"24h"}})
+		notice := s.notice(w.Header().Get("Location"))
+		assert.Contains(s.t, notice, "within a day")
+		assert.NotContains(s.t, notice, "already")
 	})
 }
 

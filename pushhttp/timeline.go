@@ -215,11 +215,8 @@ func (a *accountInfo) publishEntry(l *line) entry {
 
 // actionEntry returns the entry for the action of an operator.
 func (a *accountInfo) actionEntry(l *line) entry {
-	done := "switched off"
-	if l.action() == "ping" {
-		done = "woken"
-	}
-	n := note{Device: a.names.of(l.key), Text: done + " by " + l.detail}
+	done := map[string]string{"ping": "woken", "disable": "switched off", "revive": "enabled again"}
+	n := note{Device: a.names.of(l.key), Text: done[l.action()] + " by " + l.detail}
 	return entry{Kind: "action", Title: l.action(), Notes: []note{n}}
 }
 

@@ -110,7 +110,7 @@ func TestUpdateRenewsQuestion(t *testing.T) {
 	assert.Contains(t, eval[string](s, `document.activeElement.form.innerText`), "a new phone")
 	s.fits("enable-several")
 	s.follow("#revive button")
-	s.see("were enabled again")
+	s.see("You have enabled a new phone")
 	s.fits("enabled")
 	assert.Equal(t, []string{"Enable tablet again…"}, eval[[]string](s,
 		`[...document.querySelectorAll("#revive summary")].map((e) => e.textContent)`))
