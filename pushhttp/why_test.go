@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"context"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -210,6 +211,56 @@ func TestSlowDecisionBlamesNodeOnlyAfterRestart(t *testing.T) {
 			text := s.with(Config{History: s.History, Cluster: fixedCluster{Node: "b"}}).unfolded()
 			assert.Contains(s.t, text, "is not connected")
 			assert.Equal(s.t, blames, strings.Contains(text, ofLostNode), text)
+		})
+	}
+}
+
+// The first try has failed, so the page also says why this server has tried.
+func TestPageBeginsWithWhatFinallyHappened(t *testing.T) {
+	read := push.Displayed{Account: juliet, Chat: "romeo@example.net", UpTo: "m1"}
+	for _, c := range []struct {
+		reply error
+		then  []push.Event
+		want  Mark
+	}{
+		{errOverloaded, []push.Event{read}, MarkRead},
+		{errOverloaded, nil, MarkWaiting},
+		{errLost, nil, MarkFailed},
+		{nil, nil, MarkAlerted},
+	} {
+		onStage(t, push.Config{}, func(s *stage) {
+			s.login("phone", "token").Close()
+			s.replies.set("token", c.reply)
+			page := s.write()
+			s.raise(c.then...)
+			var story struct {
+				Answers []struct{ Mark, Text, Why string }
+			}
+			s.data(page, &story)
+			answer := story.Answers[0]
+			require.EqualValues(s.t, c.want, answer.Mark)
+			require.NotEmpty(s.t, answer.Why)
+			_, explanation, _ := strings.Cut(s.get(page).Body.String(), `<div class="why">`)
+			assert.Regexp(s.t, "^"+regexp.QuoteMeta(answer.Text[:40]), plain(explanation))
+			assert.Contains(s.t, plain(explanation), answer.Why)
+		})
+	}
+}
+
+// A public room notifies only of mentions.
+func TestPageSaysThatUserWasMentioned(t *testing.T) {
+	for _, body := range []string{"Juliet, come in", "Good night"} {
+		onStage(t, push.Config{}, func(s *stage) {
+			s.enable(juliet, phone)
+			line := chat("m1", juliet)
+			line.From = "ball@rooms.example.net/Nurse"
+			line.Type = push.MessageGroupchat
+			line.Body = body
+			line.Info = &push.ChatInfo{Public: push.FactYes, Nick: "Juliet"}
+			s.raise(push.RoomMessage{Account: juliet, Stanza: line})
+			time.Sleep(time.Minute)
+			assert.Equal(s.t, strings.Contains(body, "Juliet"),
+				strings.Contains(s.unfolded(), "was mentioned"), body)
 		})
 	}
 }
