@@ -199,8 +199,8 @@ func TestFind(t *testing.T) {
 			"phone":                               "account?device=push.example.net+phone&jid=juliet%40example.com",
 			appServer:                             "service?name=push.example.net",
 			"00:00":                               "accounts?at=2000-01-01T00%3A00%3A00",
-			"juliet@example.com 2000-01-01 00:00": "account?at=2000-01-01T00%3A00%3A00&from=1999-12-31T23%3A55%3A00&jid=juliet%40example.com&to=2000-01-01T00%3A10%3A00",
-			"juliet@example.com 00:00 UTC":        "account?at=2000-01-01T00%3A00%3A00&from=1999-12-31T23%3A55%3A00&jid=juliet%40example.com&to=2000-01-01T00%3A10%3A00",
+			"juliet@example.com 2000-01-01 00:00": "account?at=2000-01-01T00%3A00%3A00&from=1999-12-31T23%3A50%3A00&jid=juliet%40example.com&to=2000-01-01T00%3A10%3A00",
+			"juliet@example.com 00:00 UTC":        "account?at=2000-01-01T00%3A00%3A00&from=1999-12-31T23%3A50%3A00&jid=juliet%40example.com&to=2000-01-01T00%3A10%3A00",
 			"23:59":                               "accounts?at=1999-12-31T23%3A59%3A00", // yesterday, because this time is still to come today
 			"":                                    "./",
 		} {
@@ -324,5 +324,65 @@ func TestLookUpSpellings(t *testing.T) {
 		assert.Contains(t, s.says("find?q=juliet+at+14h02"),
 			"Write a time like this")
 		assert.Contains(t, s.says("find?q="+appServer[:6]), "Similar names"+appServer)
+	})
+}
+
+// Five messages fail within a minute. The user remembers another time.
+func TestHeadlineCountsWhatItsListShows(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		tablet := push.Key{Service: appServer, Node: "tablet"}
+		s.enable(juliet, tablet)
+		s.lose(appServer, phone.Node, errLost)
+		time.Sleep(time.Until(time.Now().Truncate(time.Hour).Add(time.Hour + 30*time.Second)))
+		first := time.Now().Truncate(time.Minute)
+		for i := range 5 {
+			s.storeOffline(fmt.Sprint("missed", i), juliet, 2*time.Second)
+		}
+		time.Sleep(time.Hour)
+		count := func(address string) (inHeadline, inList int) {
+			var page struct {
+				Summary  string
+				Messages []struct{}
+			}
+			s.data(address, &page)
+			_, _ = fmt.Sscanf(page.Summary, "%d messages had a problem", &inHeadline) // or none had
+			return inHeadline, len(page.Messages)
+		}
+		for off := -12 * time.Minute; off <= 12*time.Minute; off += time.Minute {
+			address, _ := s.lookUp("juliet " + first.Add(off).Format("15:04"))
+			inHeadline, inList := count(address)
+			assert.Equal(s.t, inList, inHeadline, off)
+			if off.Abs() < 10*time.Minute {
+				assert.Equal(s.t, 5, inList, off)
+			}
+		}
+		for device, want := range map[push.Key]int{phone: 5, tablet: 0} {
+			inHeadline, _ := count(accountAt(juliet, first, "device", deviceKey(device)))
+			assert.Equal(s.t, want, inHeadline, device)
+		}
+	})
+}
+
+func TestPastedAddressLeadsToItsUser(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		const fromIRC = "JulietCapulet1597|away@example.com"
+		s.enable(juliet, phone)
+		s.enable(strings.ToLower(fromIRC), phone)
+		for q, want := range map[string]string{
+			"account=" + juliet:         juliet,
+			`account="` + juliet + `",`: juliet,
+			juliet + ",":                juliet,
+			fromIRC:                     strings.ToLower(fromIRC),
+		} {
+			address, _ := s.lookUp(q)
+			assert.Equal(s.t, pageURL("account", "jid", want), address, q)
+		}
+		for _, q := range []string{
+			"user=" + juliet, juliet + ", please", juliet + "|" + appServer + "|phone", "juliet@",
+		} {
+			_, text := s.lookUp(q)
+			assert.NotContains(s.t, text, "no device", q)
+			assert.Contains(s.t, text, "Similar names"+juliet, q)
+		}
 	})
 }
