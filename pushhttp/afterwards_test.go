@@ -394,3 +394,34 @@ func TestJoinedIncidentCountsItsParts(t *testing.T) {
 		s.shows(servicesPage, "4 tries failed", "3 separate troubles")
 	})
 }
+
+func TestEachTroubleKeepsItsText(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		texts := []string{"the queue is full", "the certificate has expired"}
+		for i, reply := range []error{lostWith(texts[0]), nil, lostWith(texts[1]), nil} {
+			account := fmt.Sprint("user", i, "@example.com")
+			s.replies.set(phone.Node, reply)
+			s.enable(account, phone)
+			s.storeOffline("m", account, 5*time.Minute)
+		}
+		s.shows(servicesPage, texts...)
+	})
+}
+
+// Juliet's phone is gone. Then the service fails for three other users.
+func TestOverviewAndServiceCountTheSameUsers(t *testing.T) {
+	for _, failure := range []error{push.ErrNotReached, errOverloaded} {
+		onStage(t, push.Config{}, func(s *stage) {
+			s.lose(appServer, phone.Node, errLost)
+			s.replies.set(phone.Node, failure)
+			for i := range 3 {
+				account := fmt.Sprint("user", i, "@example.com")
+				s.enable(account, phone)
+				s.storeOffline("m", account, time.Minute)
+			}
+			s.shows("", "which affects 3 users")
+			s.shows(servicesPage, "which affects 3 users", "3 users are waiting")
+			assert.Equal(s.t, 3, s.incidents()[0].Users)
+		})
+	}
+}

@@ -3,7 +3,8 @@
 //
 // An incident is a time in which a service fails with one error. The next
 // accepted notification ends it. Short incidents within an hour of each other
-// are then joined, but an outage always stays apart.
+// are then joined if their errors have the same text, but an outage always
+// stays apart.
 package incident
 
 import (
@@ -145,7 +146,8 @@ func (l *Log) End(service string, at time.Time) {
 	for c := l.latest(service, isCurrent); c != nil; c = l.latest(service, isCurrent) {
 		c.Ended = at
 		earlier := l.latest(service, func(o *Incident) bool {
-			return o != c && o.Last.Error == c.Last.Error && c.Began.Sub(o.Last.Ended) < joinWithin
+			isAlike := o.Last.Error == c.Last.Error && o.Last.Text == c.Last.Text
+			return o != c && isAlike && c.Began.Sub(o.Last.Ended) < joinWithin
 		})
 		if earlier != nil && !earlier.isOutage && !c.isOutage {
 			earlier.join(c)
