@@ -59,8 +59,24 @@ func ownerNote(owner string) sentence {
 		return nil
 	}
 	return phrase("The node %v owns this user: it decides and sends the notifications. "+
-		"Look up the user on its pages to see the messages. "+
-		"Those from an outage or a restart can be on another node.", owner)
+		"Its pages have the latest messages. "+
+		"Those from an outage or a restart are only on the node that has handled them.", owner)
+}
+
+// withLostNodes returns s followed by a note on each node that was lost within
+// the last day. The operator would search the other nodes for its messages.
+func withLostNodes(s sentence, st cluster.Status) sentence {
+	lost := slices.Clone(st.Missing)
+	for _, l := range st.Losses {
+		if time.Since(l.At) < aDay {
+			lost = append(lost, l.Node)
+		}
+	}
+	slices.Sort(lost)
+	for _, node := range slices.Compact(lost) {
+		s.then("The node %v was lost, so its earlier messages may be only in its recording.", node)
+	}
+	return s
 }
 
 // clusterView describes the cluster as this node sees it. The overview contains
