@@ -166,3 +166,16 @@ func TestSpanEnclosesAllEvents(t *testing.T) {
 	assert.NotContains(t, out, "nothing from")
 	assert.Contains(t, stderr, "from 2026-05-01 13:00:00 UTC to 2026-05-01 16:00:00 UTC")
 }
+
+// People type no seconds, so the time can be just before the server's start.
+func TestWhyInFirstMinuteAsksForNoRecording(t *testing.T) {
+	const stanza = `{"id":"m1","xml":"<message from='romeo@example.net'><body>x</body></message>"}`
+	started := time.Date(2026, 5, 1, 14, 0, 30, 0, time.UTC).UnixMilli()
+	file := fmt.Sprintf(`{"type":"config","host":"example.com","started":%d}
+{"at":%[1]d,"type":"push-enable","user":"juliet@example.com","service":"p.example.net","node":"n1"}
+{"at":%[1]d,"type":"offline","user":"juliet@example.com","stanza":%[2]s}
+`, started, stanza)
+	_, out, _ := command(t, file, "-why", "juliet 14:00 UTC")
+	assert.Contains(t, out, "message of juliet")
+	assert.NotContains(t, out, "pushreplay")
+}
