@@ -88,6 +88,7 @@ func shiftTimes(n *Notification, d time.Duration) {
 	n.Enabled = n.Enabled.Add(d)
 	n.Carried = slices.Clone(n.Carried)
 	for i := range n.Carried {
+		n.Carried[i].Time = n.Carried[i].Time.Add(d)
 		st := &n.Carried[i].Stanza
 		if c := st.call(); c != nil && !c.Sent.IsZero() {
 			*st = withCallSent(*st, c.Sent.Add(d))

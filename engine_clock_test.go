@@ -183,6 +183,7 @@ func TestCallSentWithSkew(t *testing.T) {
 			n := <-e.sent
 			expect(t, "the class", n.Class, want)
 			expect(t, "the error of Sent", n.Carried[0].Stanza.Details.Call.Sent.Sub(sent), 0)
+			expect(t, "the age of the stanza", time.Since(n.Carried[0].Time), 0)
 			expect(t, "the host's Sent", call.Sent, sent)
 		})
 	}

@@ -66,7 +66,8 @@ func leastNeeded[C Content[C]](list []*carried[C]) int {
 
 // A ContentInfo describes the stanza of a content.
 type ContentInfo struct {
-	ID       uint64 // or zero
+	ID       uint64  // or zero
+	At       instant // when the stanza was added
 	InFlight bool
 	// IsForgotten is set if the stanza is in flight, and so many have followed
 	// that Withdraw would not find it (Settings.MaxStanzas).
@@ -88,7 +89,7 @@ func (p *Pacer[S, C]) EditContents(edit func(*C, ContentInfo) (keep bool)) {
 func (b *batch[S, C]) editContents(edit func(*C, ContentInfo) bool, inFlight bool) {
 	for i := 0; i < len(b.carried); {
 		c := &b.carried[i]
-		info := ContentInfo{ID: c.id, InFlight: inFlight}
+		info := ContentInfo{ID: c.id, At: c.at, InFlight: inFlight}
 		info.IsForgotten = inFlight && c.id != 0 && !b.contains(c.id)
 		if edit(&c.content, info) {
 			i++

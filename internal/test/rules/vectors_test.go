@@ -89,8 +89,9 @@ type vectorStanza struct {
 	Held bool   `json:"held,omitempty"`
 
 	NotQueued bool `json:"not_queued,omitempty"`
-	// Archived is never written, because the XML shows it.
+	// Archived and Upload are never written, because the XML shows them.
 	Archived bool `json:"archived,omitempty"`
+	Upload   bool `json:"upload,omitempty"`
 }
 
 // outcome is a result of a line other than the Decision.
@@ -226,6 +227,7 @@ func (v *vectors) event(a *simAccount, ev Event, d *Decision) {
 	// Use the original stanzas, because a trace contains only a part of them.
 	original := func(st *vectorStanza) {
 		st.XML, st.Archived = v.stamped(v.xml[a.name+" "+st.ID]), false
+		st.Upload = false
 	}
 	if l.Stanza != nil {
 		original(l.Stanza)

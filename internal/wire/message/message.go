@@ -148,6 +148,8 @@ type Message struct {
 
 	ns   string // namespace of the message element
 	body string
+	// fileAddress is the <url/> of a shared file (XEP-0066), or empty.
+	fileAddress string
 	// translations contains the further bodies. A newline precedes each.
 	translations []byte
 	// bodyIsFallback is set if the whole body is a fallback text for an element
@@ -397,6 +399,19 @@ func (m *Message) Text() (shown, hidden string) {
 		return m.hint, body + string(m.translations)
 	}
 	return body, strings.TrimSpace(string(m.translations))
+}
+
+// StandsForFile reports whether text, which the method Text has returned, is a
+// fallback for a file that m shares, or only repeats the file's address. A
+// location is no file, although apps share it in the same way ("geo:…").
+//
+// Limit: The sources of XEP-0447 and XEP-0385 are not read. If there is no
+// <url/> of XEP-0066 beside them, any single link counts as the address.
+func (m *Message) StandsForFile(text string) bool {
+	text = strings.TrimSpace(text)
+	isLink := strings.Contains(text, "://") && !strings.ContainsAny(text, " \n")
+	isAddress := isLink && (m.fileAddress == "" || strings.TrimSpace(m.fileAddress) == text)
+	return m.File && !m.Encrypted && !m.spoiler && (m.bodyIsFallback || isAddress)
 }
 
 // isQuoted reports whether the code point n of the body is part of a quotation.

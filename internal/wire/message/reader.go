@@ -630,7 +630,10 @@ func (m *Message) readX(r *stanzaxml.Reader) {
 			m.Invitation = true
 		}
 	case nsOOB: // XEP-0066
-		m.File = m.File || hasChild(r, nsOOB, "url")
+		for range r.Named(nsOOB, "url") {
+			m.File = true
+			m.fileAddress = readText(r, maxBody)
+		}
 	case nsForm: // a form to answer, such as a request for voice (XEP-0045 §8.6)
 		if r.SharedAttr("type") == "form" {
 			m.hasForm = true
