@@ -34,7 +34,7 @@ func TestFirefox(t *testing.T) {
 	t.Parallel()
 	service := newAutopush(t)
 	server := startWebPush(t, service.endpoints)
-	page := serveManual(t)
+	page := serveManual(t, "")
 	f := startFirefox(t, program, "ws://"+service.socket.Listener.Addr().String())
 
 	// The browser still has a subscription for an earlier key of the server.
@@ -255,8 +255,8 @@ func endCall(action, id string) string {
 var javaScriptBlock = regexp.MustCompile("(?s)```js\n(.*?)```")
 
 // serveManual serves a site with the JavaScript of docs/webpush.md, and returns
-// the address of its page.
-func serveManual(t *testing.T) string {
+// the address of its page. The service worker first runs the script prelude.
+func serveManual(t *testing.T, prelude string) string {
 	manual, err := os.ReadFile(filepath.Join("..", "..", "docs", "webpush.md"))
 	require.NoError(t, err)
 	var worker, subscribe, logOut string
@@ -273,7 +273,7 @@ func serveManual(t *testing.T) string {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/worker.js", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/javascript")
-		_, _ = io.WriteString(w, worker)
+		_, _ = io.WriteString(w, prelude+worker)
 	})
 	mux.HandleFunc("/{$}", func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `<!doctype html><title>Messages</title><script>
