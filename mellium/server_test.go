@@ -55,6 +55,7 @@ type build struct {
 	mistake    string
 
 	failOnHints bool // see pushtest.ClientConfig
+	restarts    bool // set if the test has ClientConfig.Restart
 }
 
 // server is a server without TLS that chooses the resources itself, unless it
@@ -218,9 +219,12 @@ func (s *server) serve(conn net.Conn) {
 		c.Session, s.clients = session, append(s.clients, c)
 		s.bound(c)
 	} else {
-		c = s.clients[slices.IndexFunc(s.clients, func(c *client) bool {
-			return c.JID.String() == id
-		})]
+		i := slices.IndexFunc(s.clients, func(c *client) bool { return c.JID.String() == id })
+		if i < 0 { // a restart has ended the session
+			s.mu.Unlock()
+			return
+		}
+		c = s.clients[i]
 		if c.asleep && !c.unresumable {
 			c.expiry.Stop()
 		} else if !s.takeOver(c) {
@@ -464,10 +468,32 @@ func (b build) start(t testing.TB, service func([]byte) [][]byte) pushtest.Serve
 		cfg.Route = func(stanza []byte) { s.route(tokens(string(stanza))) }
 		cfg.Expire = func(string) { time.Sleep(resumeTime) }
 	}
+	if b.restarts {
+		cfg.Restart = func() {
+			s.endAll()
+			require.NoError(t, stop(context.Background()))
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			stop = s.startPush(t, config)
+		}
+	}
 	if b.ownDevices {
 		return ownDevices{pushtest.Clients(t, cfg)}
 	}
 	return pushtest.Clients(t, cfg)
+}
+
+// endAll ends all sessions and their connections.
+func (s *server) endAll() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range slices.Clone(s.clients) {
+		if c.expiry != nil {
+			c.expiry.Stop()
+		}
+		c.Stream.Conn().Close()
+		s.end(c, "no Close at the stop")
+	}
 }
 
 // startPush starts the server's Host or Engine, and returns its method Close.
@@ -498,6 +524,7 @@ func (s ownDevices) Resume(d pushtest.Device) { s.Server.Resume(d.(ownDevice).De
 func TestIntegration(t *testing.T) {
 	for i := range 8 {
 		b := build{sm: i&1 != 0, archive: i&2 != 0, local: i&4 != 0, failOnHints: true}
+		b.restarts = true
 		t.Run(fmt.Sprintf("%+v", b), func(t *testing.T) {
 			if b.local || b.sm != b.archive {
 				testenv.Long(t)
@@ -505,6 +532,13 @@ func TestIntegration(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
 		})
 	}
+}
+
+func TestIntegrationRestartsByHand(t *testing.T) {
+	testenv.Long(t)
+	b := build{sm: true, archive: true, stores: true, byHand: true, failOnHints: true}
+	b.restarts = true
+	synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
 }
 
 // failures collects what pushtest.Integration reports.
