@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unicode/utf16"
 
@@ -186,9 +187,7 @@ func TestCertificateRenewal(t *testing.T) {
 	expect := func(want *issued) {
 		t.Helper()
 		for range 2 {
-			pair, err := s.tls.GetCertificate(&tls.ClientHelloInfo{})
-			require.NoError(t, err)
-			assert.True(t, pair.Leaf.Equal(want.Certificate))
+			expectInUse(t, s, want)
 		}
 	}
 	require.NoError(t, os.Remove(cert))
@@ -198,6 +197,96 @@ func TestCertificateRenewal(t *testing.T) {
 	require.NoError(t, os.WriteFile(key, []byte(next.key), 0o600))
 	expect(next)
 	assert.Equal(t, 2, strings.Count(log.String(), "the previous certificate stays in use"), log)
+}
+
+// expectInUse checks which certificate a client gets.
+func expectInUse(t *testing.T, s *Server, want *issued) {
+	t.Helper()
+	pair, err := s.tls.GetCertificate(&tls.ClientHelloInfo{})
+	require.NoError(t, err)
+	assert.True(t, pair.Leaf.Equal(want.Certificate), "the wrong certificate is in use")
+}
+
+// The server was given cert.pem instead of fullchain.pem, and has no -s2s.
+func TestMissingChainIsNamed(t *testing.T) {
+	c := issue(t, issue(t, nil, "Middle CA"), "example.com")
+	_, log, err := withTLS(written(t, c.cert+c.key))
+	require.NoError(t, err)
+	assert.Contains(t, log.String(), "whole chain")
+}
+
+func TestSpoiltRenewal(t *testing.T) {
+	root := issue(t, nil, "Root CA")
+	middle := issue(t, root, "Middle CA")
+	old, next := issue(t, middle, "example.com"), issue(t, middle, "example.com")
+	other := issue(t, middle, "example.net")
+	expired := issue(t, middle, "example.com", func(c *x509.Certificate) {
+		c.NotAfter = time.Now().Add(-time.Hour)
+	})
+	for _, s2s := range []string{"", ":5269"} {
+		for cause, text := range map[string]string{
+			"expired":     expired.cert + middle.cert + expired.key,
+			"whole chain": next.cert + next.key,
+			"example.net": other.cert + middle.cert + other.key,
+		} {
+			log := new(output)
+			s := &Server{domain: "example.com", log: slog.New(slog.NewTextHandler(log, nil))}
+			s.cfg.S2S = s2s
+			s.cfg.Link.Roots = x509.NewCertPool()
+			s.cfg.Link.Roots.AddCert(root.Certificate)
+			file := written(t, old.cert+middle.cert+old.key)
+			require.NoError(t, s.UseTLS(file))
+
+			require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+			expectInUse(t, s, old)
+			expectInUse(t, s, old)
+			assert.Contains(t, log.String(), cause)
+			assert.Equal(t, 1, strings.Count(log.String(), "\n"), log)
+
+			require.NoError(t, os.WriteFile(file, []byte(next.cert+middle.cert+next.key), 0o600))
+			expectInUse(t, s, next)
+		}
+	}
+}
+
+// A certificate of a private authority gets a warning, but can be renewed.
+func TestRenewalByPrivateAuthority(t *testing.T) {
+	root := issue(t, nil, "Private CA")
+	old, next := issue(t, root, "example.com"), issue(t, root, "example.com")
+	expired := issue(t, root, "example.com", func(c *x509.Certificate) {
+		c.NotAfter = time.Now().Add(-time.Hour)
+	})
+	file := written(t, old.cert+old.key)
+	s, _, err := withTLS(file)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(file, []byte(expired.cert+expired.key), 0o600))
+	expectInUse(t, s, old)
+	require.NoError(t, os.WriteFile(file, []byte(next.cert+next.key), 0o600))
+	expectInUse(t, s, next)
+}
+
+// A renewal that has to wait takes over without another change of its file.
+func TestRenewalWaitsOnlyWhileItIsWorse(t *testing.T) {
+	for wait, change := range map[time.Duration]func(*x509.Certificate){
+		2 * time.Hour: func(c *x509.Certificate) { // it becomes valid
+			c.NotBefore = time.Now().Add(time.Hour)
+		},
+		49 * time.Hour: func(c *x509.Certificate) { // the old one expires
+			c.DNSNames[0] = "example.net"
+			c.NotAfter = time.Now().AddDate(0, 3, 0)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			old, next := issue(t, nil, "example.com"), issue(t, nil, "example.com", change)
+			file := written(t, old.cert+old.key)
+			s, _, err := withTLS(file)
+			require.NoError(t, err)
+			require.NoError(t, os.WriteFile(file, []byte(next.cert+next.key), 0o600))
+			expectInUse(t, s, old)
+			time.Sleep(wait)
+			expectInUse(t, s, next)
+		})
+	}
 }
 
 // TestSelfSigned checks that Apple's devices can trust the server's own
