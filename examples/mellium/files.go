@@ -24,7 +24,7 @@ func readAccounts(file string) (map[string]string, error) {
 	passwords := make(map[string]string)
 	for i, line := range strings.Split(text, "\n") {
 		line = strings.TrimSpace(line)
-		if line == "" {
+		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
 		name, password, _ := strings.Cut(line, ":")
@@ -32,7 +32,7 @@ func readAccounts(file string) (map[string]string, error) {
 		if err != nil || name == "" || password == "" {
 			return nil, fmt.Errorf("line %d of %s is not NAME:PASSWORD", i+1, file)
 		}
-		passwords[account.Localpart()] = password
+		passwords[account.Localpart()] = strings.TrimSpace(password)
 	}
 	if len(passwords) == 0 {
 		return nil, fmt.Errorf("write a line NAME:PASSWORD for each account into %s", file)

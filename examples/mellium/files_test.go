@@ -32,6 +32,7 @@ func written(t *testing.T, text string) string {
 func TestAccountsFile(t *testing.T) {
 	for _, text := range []string{
 		"juliet:a b\nromeo:c:d",
+		"# a note\njuliet:a b\n#nurse:x\nromeo: c:d\n",
 		byteOrderMark + "Juliet:a b\r\n\r\n romeo:c:d \r\n",
 	} {
 		passwords, err := readAccounts(written(t, text))
