@@ -92,6 +92,26 @@ func TestStartDoesNotWaitToReplaceWorkingTriggers(t *testing.T) {
 	})
 }
 
+// Autovacuum works on both tables, and is throttled so that it needs minutes.
+func TestStartReplacesTriggersDuringAutovacuum(t *testing.T) {
+	d := newServer(t)
+	d.fill(t, "testdata/tables-74a572c2")
+	d.insertPhones(t, 1, 20000)
+	const throttle = " SET (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1)"
+	d.exec(t, "INSERT INTO push_changes SELECT 0, 0, 0 FROM generate_series(1, 100000)",
+		"ALTER TABLE push_changes"+throttle, "ALTER TABLE push_registrations"+throttle,
+		"ALTER SYSTEM SET autovacuum_naptime = 1", "SELECT pg_reload_conf()")
+	db := d.handle(t)
+	require.Eventually(t, func() bool {
+		const query = `SELECT count(*) = 2 FROM pg_locks WHERE mode = 'ShareUpdateExclusiveLock'
+			AND relation IN ('push_registrations'::regclass, 'push_changes'::regclass)`
+		var areLocked bool
+		return db.QueryRow(query).Scan(&areLocked) == nil && areLocked
+	}, time.Minute, 50*time.Millisecond)
+
+	assert.Empty(t, logOf(func() { d.open(t, nil) }))
+}
+
 // An administrator allows no rights for PUBLIC.
 func TestLogStaysClosedToPublic(t *testing.T) {
 	d := newPostgres(t)
