@@ -306,7 +306,7 @@ func (s *Server) run(program string, args ...string) error {
 	return nil
 }
 
-// Start starts the server again after Stop or Crash.
+// Start starts the server again after Stop, Crash or Kill.
 func (s *Server) Start(tb testing.TB) {
 	tb.Helper()
 	require.NoError(tb, s.start())

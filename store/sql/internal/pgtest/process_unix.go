@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 )
 
 // processAttributes lets a program run as the server's user, in a process group
@@ -27,17 +28,38 @@ func (s *Server) Crash() {
 	s.Stop()
 }
 
+// Kill ends each of the server's processes with SIGKILL.
+func (s *Server) Kill() {
+	_ = syscall.Kill(s.pid, syscall.SIGSTOP) // so that it starts no further processes
+	// A new server refuses to start while one of them has the shared memory.
+	for children := s.children(); len(children) > 0; children = s.children() {
+		for _, pid := range children {
+			_ = syscall.Kill(pid, syscall.SIGKILL)
+		}
+		time.Sleep(time.Millisecond)
+	}
+	_ = syscall.Kill(s.pid, syscall.SIGKILL)
+	s.Stop()
+}
+
 // Pause suspends the server's processes until the returned function is called.
 // Connections stay open, but the server does not answer, as on an overloaded
 // machine.
 func (s *Server) Pause() (resume func()) {
-	var stopped []int
-	signal := func(pid int) {
-		if syscall.Kill(pid, syscall.SIGSTOP) == nil {
-			stopped = append(stopped, pid)
-		}
+	_ = syscall.Kill(s.pid, syscall.SIGSTOP) // so that it starts no further processes
+	children := s.children()
+	for _, pid := range children {
+		_ = syscall.Kill(pid, syscall.SIGSTOP)
 	}
-	signal(s.pid) // first, so that the server starts no further processes
+	return sync.OnceFunc(func() {
+		for _, pid := range append(children, s.pid) {
+			_ = syscall.Kill(pid, syscall.SIGCONT)
+		}
+	})
+}
+
+// children returns the IDs of the living processes that the server has started.
+func (s *Server) children() (pids []int) {
 	stats, _ := filepath.Glob("/proc/[0-9]*/stat")
 	for _, file := range stats {
 		data, err := os.ReadFile(file)
@@ -46,15 +68,11 @@ func (s *Server) Pause() (resume func()) {
 		}
 		// Rest begins with the state and the parent's ID.
 		_, rest, _ := strings.Cut(string(data), ") ")
-		if f := strings.Fields(rest); len(f) > 1 && f[1] == strconv.Itoa(s.pid) {
+		if f := strings.Fields(rest); len(f) > 1 && f[0] != "Z" && f[1] == strconv.Itoa(s.pid) {
 			if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil {
-				signal(pid)
+				pids = append(pids, pid)
 			}
 		}
 	}
-	return sync.OnceFunc(func() {
-		for _, pid := range stopped {
-			_ = syscall.Kill(pid, syscall.SIGCONT)
-		}
-	})
+	return pids
 }
