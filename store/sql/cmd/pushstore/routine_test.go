@@ -114,6 +114,9 @@ var sqliteRoutines = []routine{
 		for table in registrations kept schema; do alter $table "RENAME TO old_$table"; done
 		pushstore migrate`,
 	}},
+	{name: "the file is vacuumed, as for an erasure", steps: []string{
+		`give romeo; $(grep -o 'sqlite3 FILE [A-Z]*' "$README" | sed s/FILE/push.db/)`,
+	}},
 	{name: "a dump with triggers is restored", steps: []string{
 		"sql .dump | sqlite3 copy.db; give romeo",
 		"sql '.restore copy.db'",
@@ -378,13 +381,21 @@ func (d *deployment) do(t *testing.T, step string) {
 	}
 }
 
-// warningsOf returns the lines that f has logged to slog.Default.
+// warningsOf is like logOf, but in virtual time, where it also waits for the
+// goroutines of a server.
 func warningsOf(f func()) []string {
+	return logOf(func() {
+		f()
+		synctest.Wait()
+	})
+}
+
+// logOf returns the lines that f has logged to slog.Default.
+func logOf(f func()) []string {
 	var out strings.Builder
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&out, nil)))
 	f()
-	synctest.Wait()
 	return strings.FieldsFunc(out.String(), func(r rune) bool { return r == '\n' })
 }
 
