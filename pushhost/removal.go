@@ -46,8 +46,7 @@ func respelled(ev push.Event) push.Event {
 // spellings, the Decision has the effects of both.
 func (h *Host) decide(ctx context.Context, ev push.Event) (push.Decision, error) {
 	if removed, ok := ev.(push.AccountRemoved); ok {
-		account := accountOf(removed.Account)
-		h.lastReadOf(account).forget(account)
+		h.forgetLastRead(accountOf(removed.Account))
 	}
 	prepared := respelled(ev)
 	if prepared == nil {
