@@ -204,6 +204,20 @@ func TestFileOfAccounts(t *testing.T) {
 	}
 }
 
+// No app could log in with such a password. The database would also alter it,
+// so that each start would sign the account out.
+func TestFileOfAccountsInOtherEncoding(t *testing.T) {
+	for name, text := range map[string]string{
+		"Windows-1252": "romeo:sch\xf6n\r\n",
+		"UTF-16":       "\xff\xfea\x00:\x00b\x00",
+	} {
+		o := newOperator(t)
+		o.write("accounts", text)
+		_, err := o.start()
+		assert.ErrorContains(t, err, "UTF-8", name)
+	}
+}
+
 // A server without accounts would sign everybody out.
 func TestFirstStartCreatesFileOfAccounts(t *testing.T) {
 	o := newOperator(t)
