@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/examples/embed/site"
 	"github.com/xmpp-push/push/examples/embed/xmpp"
 	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/double"
@@ -43,7 +44,7 @@ func play(t *testing.T, f func(*testing.T, *story)) {
 }
 
 func (s *story) startIn(dir string) {
-	next := &server{dir: dir, options: xmpp.Options{Users: s.users, Strict: true}}
+	next := &server{dir: dir, options: site.Options{Users: s.users, Strict: true}}
 	next.toRemote = func(_ string, stanza []byte) {
 		if iq := xmpp.Parse(stanza); iq.From == domain {
 			s.publishes.Add(1)

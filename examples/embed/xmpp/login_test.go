@@ -21,7 +21,7 @@ func TestBadInputBeforeLogin(t *testing.T) {
 	stages := map[string]func(net.Conn){
 		"before TLS": func(conn net.Conn) {
 			defer conn.Close()
-			startTLS(conn, "example.com", nil)
+			StartTLS(conn, "example.com", nil)
 		},
 		"before the password": func(conn net.Conn) {
 			c := NewConn(conn)

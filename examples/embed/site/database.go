@@ -1,4 +1,4 @@
-package xmpp
+package site
 
 import (
 	"database/sql"

@@ -1,6 +1,6 @@
 //go:debug x509usefallbackroots=1
 
-package xmpp
+package site
 
 import (
 	"bytes"

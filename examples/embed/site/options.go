@@ -1,4 +1,7 @@
-package xmpp
+// Package site has what the example needs to run on a machine: its flags,
+// ports, files and database, and the operator's login. It knows nothing of
+// push. Your server has its own code for this, so you need not read it.
+package site
 
 import (
 	"errors"

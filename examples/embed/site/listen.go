@@ -1,18 +1,17 @@
-package xmpp
+package site
 
 import (
 	"context"
 	"crypto/tls"
-	"encoding/xml"
-	"errors"
 	"fmt"
-	"io"
 	"log"
 	"net"
 	"os"
 	"os/signal"
 	"syscall"
 	"time"
+
+	"github.com/xmpp-push/push/examples/embed/xmpp"
 )
 
 // Listen opens the port for clients. If o is public, they can be anywhere.
@@ -66,7 +65,7 @@ func afterTLS(o Options, serve func(net.Conn)) func(net.Conn) {
 		},
 	}
 	return func(conn net.Conn) {
-		secure, err := startTLS(conn, o.Domain, config)
+		secure, err := xmpp.StartTLS(conn, o.Domain, config)
 		if err != nil {
 			log.Printf("client at %v: no TLS: %.200v", conn.RemoteAddr(), err)
 			conn.Close()
@@ -74,31 +73,4 @@ func afterTLS(o Options, serve func(net.Conn)) func(net.Conn) {
 		}
 		serve(secure)
 	}
-}
-
-// startTLS requires the client to start TLS (RFC 6120 §5.4).
-func startTLS(conn net.Conn, domain string, config *tls.Config) (net.Conn, error) {
-	const space = "urn:ietf:params:xml:ns:xmpp-tls"
-	conn.SetDeadline(time.Now().Add(time.Minute))
-	defer conn.SetDeadline(time.Time{})
-	in := newInput(conn)
-	e, err := in.next() // the start of the stream
-	// If a write fails, so does the next read.
-	conn.Write(streamStart(domain, `<starttls xmlns="`+space+`"><required/></starttls>`))
-	if err == nil {
-		e, err = in.next()
-	}
-	if err != nil {
-		conn.Write(in.farewell(err))
-		return nil, err
-	}
-	if e.XMLName != (xml.Name{Space: space, Local: "starttls"}) {
-		conn.Write(streamError("policy-violation", "Start TLS first."))
-		return nil, errors.New("the client has not sent <starttls/>")
-	}
-	if _, err := io.WriteString(conn, `<proceed xmlns="`+space+`"/>`); err != nil {
-		return nil, err
-	}
-	secure := tls.Server(conn, config)
-	return secure, secure.Handshake()
 }

@@ -1,4 +1,4 @@
-package xmpp
+package site
 
 import (
 	"database/sql"
@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+
+	"github.com/xmpp-push/push/examples/embed/xmpp"
 )
 
 // upgrade moves the data of format 1, which is a single file of JSON, into db.
@@ -20,8 +22,8 @@ func upgrade(db *sql.DB, file string) error {
 		return err
 	}
 	var old struct {
-		Accounts map[string]struct{ Archive []archived }
-		Room     []archived
+		Accounts map[string]struct{ Archive []xmpp.Archived }
+		Room     []xmpp.Archived
 	}
 	if err := json.Unmarshal(text, &old); err != nil {
 		return fmt.Errorf("reading %s: %w", file, err)
@@ -29,11 +31,11 @@ func upgrade(db *sql.DB, file string) error {
 	rows := [][]any{}
 	for address, account := range old.Accounts {
 		for _, m := range account.Archive {
-			rows = append(rows, m.row(address, false))
+			rows = append(rows, row(address, m, false))
 		}
 	}
 	for _, m := range old.Room {
-		rows = append(rows, m.row(Bare(Parse(m.Message).From), false))
+		rows = append(rows, row(xmpp.Bare(xmpp.Parse(m.Message).From), m, false))
 	}
 	archive, _ := json.Marshal(rows) // each column can be marshalled
 	_, err = db.Exec(`

@@ -1,0 +1,119 @@
+package site
+
+import (
+	"bytes"
+	"cmp"
+	"log"
+	"slices"
+	"time"
+
+	"github.com/xmpp-push/push/examples/embed/xmpp"
+)
+
+// The archive (XEP-0313) is also the offline storage (XEP-0160): a received
+// message waits there until a client has confirmed it.
+
+// These limit the messages that a client gets at once. Their sum must be well
+// below the length of an xmpp.Queue.
+const (
+	maxPage    = 100 // for a query
+	maxWaiting = 500 // for a login; the others come with a query or a later login
+)
+
+// row returns the columns after number. A message from its owner never waits.
+func row(owner string, m xmpp.Archived, waits bool) []any {
+	e := xmpp.Parse(m.Message)
+	contact := xmpp.Bare(e.From)
+	if contact == owner {
+		contact = xmpp.Bare(e.To)
+		waits = false
+	}
+	return []any{owner, contact, m.ID, m.Time.UnixMilli(), string(m.Message), waits}
+}
+
+// Archive adds a message to the archive of an account or a room. The message
+// must contain id, which must be so random that no other stanza does by chance.
+func (d *Database) Archive(owner, id string, message []byte) error {
+	m := xmpp.Archived{ID: id, Time: time.Now(), Message: message}
+	columns := row(owner, m, true)
+	_, err := d.db.Exec(`INSERT INTO archive VALUES (NULL, ?, ?, ?, ?, ?, ?)`, columns...)
+	return err
+}
+
+// Waiting returns the oldest messages that wait for a client of an account.
+// It leaves out those that are among the queued stanzas.
+func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, err error) {
+	page, err := d.find(`owner = ? AND waits AND NOT instr(?, id) ORDER BY number LIMIT ?`,
+		account, string(bytes.Join(queued, nil)), maxWaiting)
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range page {
+		messages = append(messages, m.Delayed())
+	}
+	return messages, nil
+}
+
+// Confirm ends the wait of the messages among the stanzas that a client of an
+// account has received. That includes the results of a query. If Confirm fails,
+// the next login only gets these messages again.
+func (d *Database) Confirm(account string, received [][]byte) {
+	const update = `UPDATE archive SET waits = false WHERE owner = ? AND waits AND instr(?, id)`
+	if _, err := d.db.Exec(update, account, string(bytes.Join(received, nil))); err != nil {
+		log.Printf("%s can get a message twice: %v", account, err)
+	}
+}
+
+// Query returns the stanzas that answer a query for the archive of iq.To. A
+// time or an ID that the archive does not know sets no limit, so that a client
+// misses no message.
+func (d *Database) Query(iq xmpp.Element) (stanzas [][]byte, err error) {
+	q, ok := iq.Query()
+	if !ok {
+		return [][]byte{iq.Refusal("feature-not-implemented")}, nil
+	}
+	form := make(map[string]string)
+	for _, f := range q.Fields {
+		form[f.Name] = f.Value
+	}
+	size := int(min(cmp.Or(q.Max, maxPage), maxPage))
+	order := "ASC"
+	if q.Before != nil {
+		order = "DESC"
+	}
+	page, err := d.find(`owner = ? AND ? IN ('', contact)
+		AND time >= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
+		AND time <= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
+		AND number > coalesce((SELECT number FROM archive WHERE id = ?), 0)
+		AND number < coalesce((SELECT number FROM archive WHERE id = ?), 1e18)
+		ORDER BY number `+order+` LIMIT ?`,
+		iq.To, xmpp.Bare(form["with"]), form["start"], form["end"], q.After, q.Before, size+1)
+	if err != nil {
+		return nil, err
+	}
+	isComplete := len(page) <= size
+	page = page[:min(len(page), size)]
+	if q.Before != nil {
+		slices.Reverse(page)
+	}
+	return iq.Page(q, page, isComplete), nil
+}
+
+// find returns the messages that match an SQL condition.
+func (d *Database) find(where string, args ...any) (found []xmpp.Archived, err error) {
+	rows, err := d.db.Query(`SELECT id, time, message FROM archive WHERE `+where, args...)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		var m xmpp.Archived
+		var milliseconds int64
+		if err := rows.Scan(&m.ID, &milliseconds, &m.Message); err != nil {
+			return nil, err
+		}
+		m.Time = time.UnixMilli(milliseconds)
+		found = append(found, m)
+	}
+	return found, rows.Err()
+}
