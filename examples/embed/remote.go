@@ -17,7 +17,7 @@ import (
 // which can publish at once, and pass the listener to Link.Serve after start.
 func (s *server) openLink(history *pushhttp.History) (net.Listener, error) {
 	link, err := pushlink.New(pushlink.Config{
-		Domain:        domain,
+		Domain:        s.options.Domain,
 		Certificate:   s.options.Certificate,
 		Networks:      s.options.Networks,
 		Notice:        func(n push.AffiliationNone) { s.host.Raise(n) },
@@ -51,7 +51,7 @@ func (s *server) forward(_ string, stanza []byte) {
 // playRemote stands in for a Link. It accepts each publish, so no phone rings.
 func (s *server) playRemote(_ string, stanza []byte) {
 	e := xmpp.Parse(stanza)
-	if e.From != domain {
+	if e.From != s.options.Domain {
 		s.refuse(e)
 		return
 	}

@@ -24,7 +24,10 @@ import (
 
 // This file tests what pushtest.Integration leaves out.
 
-var juliet = "juliet@" + domain
+const (
+	juliet = "juliet@" + domain
+	room   = "team@rooms." + domain
+)
 
 // A story has a server, and a push service that replies after a second.
 type story struct {
@@ -44,7 +47,7 @@ func play(t *testing.T, f func(*testing.T, *story)) {
 }
 
 func (s *story) startIn(dir string) {
-	next := &server{dir: dir, options: site.Options{Users: s.users, Strict: true}}
+	next := &server{dir: dir, options: site.Options{Domain: domain, Users: s.users, Strict: true}}
 	next.toRemote = func(_ string, stanza []byte) {
 		if iq := xmpp.Parse(stanza); iq.From == domain {
 			s.publishes.Add(1)
