@@ -6,6 +6,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -31,7 +32,8 @@ func firstCalls(t *testing.T) (calls []string) {
 // link. TestSkippedDuties checks that a section has the step of its finding.
 func TestSectionsOfFindings(t *testing.T) {
 	for _, m := range findAll(t, "../internal/base/guide/guide.go", `Section += "(.*)"`) {
-		assert.Contains(t, anchors("hosts.md"), m[1])
+		page, anchor, _ := strings.Cut(m[1], "#")
+		assert.Contains(t, anchors(page), anchor)
 	}
 }
 
