@@ -2,10 +2,10 @@
 // stored. It does not know what that state is.
 //
 // A snapshot begins with a version byte and a checksum of the rest. The rest
-// consists of sections. Each section has a tag, a length and its content. The
-// sections are in the order of their tags, and empty sections are left out. If
-// a reader does not know a tag, it skips the section if the tag is odd, and
-// rejects the snapshot if the tag is even.
+// consists of sections. Each section has a tag and a length, which are varints,
+// and its content. The sections are in the order of their tags, and empty
+// sections are left out. If a reader does not know a tag, it skips the section
+// if the tag is odd, and rejects the snapshot if the tag is even.
 //
 // To code a value means to write it or to read it, whichever a [Codec] does. So
 // one function describes a section for both directions:
@@ -45,15 +45,14 @@ var ErrUnusable = errors.New("push: unusable snapshot")
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Sections describes the snapshot of a T. The index of each function is the tag
-// of its section, which must be from 1 to 126. The next tag is that of
-// [AppendHost], so the type has no room for it.
+// of its section. It must not be 0, nor 127, which belongs to [AppendHost].
 //
 // A function writes nothing if the T has nothing to store in its section. When
 // it reads, the sections with lower tags have been read before.
-type Sections[T any] [hostTag]func(*Codec, T)
+type Sections[T any] []func(*Codec, T)
 
 // Code writes a whole snapshot of v, or reads one into v.
-func (s *Sections[T]) Code(c *Codec, v T) {
+func (s Sections[T]) Code(c *Codec, v T) {
 	if c.reading {
 		s.read(c, v)
 	} else {
@@ -61,30 +60,24 @@ func (s *Sections[T]) Code(c *Codec, v T) {
 	}
 }
 
-func (s *Sections[T]) write(c *Codec, v T) {
+func (s Sections[T]) write(c *Codec, v T) {
 	head := len(c.b)
 	c.b = append(c.b, version, 0, 0, 0, 0)
 	for tag, code := range s {
 		if code == nil {
 			continue
 		}
-		c.b = append(c.b, byte(tag), 0)
 		start := len(c.b)
 		code(c, v)
-		switch n := len(c.b) - start; {
-		case n == 0:
-			c.b = c.b[:start-2]
-		case n < 0x80:
-			c.b[start-1] = byte(n)
-		default: // the length takes several bytes
-			size := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64), uint64(n))
-			c.b = slices.Replace(c.b, start-1, start, size...)
+		if size := len(c.b) - start; size > 0 {
+			tagged := binary.AppendUvarint(make([]byte, 0, 2*binary.MaxVarintLen64), uint64(tag))
+			c.b = slices.Insert(c.b, start, binary.AppendUvarint(tagged, uint64(size))...)
 		}
 	}
 	setChecksum(c.b[head:])
 }
 
-func (s *Sections[T]) read(c *Codec, v T) {
+func (s Sections[T]) read(c *Codec, v T) {
 	if got := c.take(1)[0]; got != version {
 		c.Failf("unknown version %d", got)
 	}
@@ -110,7 +103,7 @@ func (s *Sections[T]) read(c *Codec, v T) {
 }
 
 // readSection reads the content of a known section into v.
-func (s *Sections[T]) readSection(c *Codec, v T, tag uint64, content []byte) {
+func (s Sections[T]) readSection(c *Codec, v T, tag uint64, content []byte) {
 	if len(content) == 0 {
 		c.Failf("section %d is empty", tag)
 		return
@@ -137,13 +130,18 @@ func setChecksum(data []byte) {
 	binary.LittleEndian.PutUint32(data[1:], crc32.Checksum(data[headerSize:], castagnoli))
 }
 
-// AppendHost adds a last section to the snapshot data, which names the server
-// that has written it. [Sections.Code] skips that section.
+// AppendHost adds a section to the snapshot data, which names the server that
+// has written it. [Sections.Code] skips that section.
 func AppendHost(data []byte, host string) []byte {
-	c := NewWriter(append(data, hostTag))
-	c.String(&host)
-	setChecksum(c.b)
-	return c.b
+	later := NewReader(data[headerSize:])
+	for later.More() && later.b[0] < hostTag { // a larger tag begins with a larger byte
+		later.nextSection()
+	}
+	section := NewWriter([]byte{hostTag})
+	section.String(&host)
+	data = slices.Insert(data, len(data)-len(later.b), section.b...)
+	setChecksum(data)
+	return data
 }
 
 // Host returns the name that [AppendHost] has added to a snapshot, or "" if it

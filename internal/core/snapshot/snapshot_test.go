@@ -2,6 +2,7 @@ package snapshot
 
 import (
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -34,6 +35,32 @@ func TestSections(t *testing.T) {
 
 	_, err = read(Sections[*[2]string]{3: second})
 	assert.EqualError(t, err, "unknown section 2")
+}
+
+// TestLargeTags checks that sections can follow that of the host, and that a
+// reader which does not know them skips them.
+func TestLargeTags(t *testing.T) {
+	first := func(c *Codec, v *[3]string) { c.String(&v[0]) }
+	all := Sections[*[3]string]{
+		2:   first,
+		129: func(c *Codec, v *[3]string) { c.String(&v[1]) },
+		131: func(*Codec, *[3]string) {},
+		257: func(c *Codec, v *[3]string) { c.String(&v[2]) },
+	}
+	values := [3]string{"a", strings.Repeat("b", 200), "c"}
+	w := NewWriter(nil)
+	all.Code(w, &values)
+	data := AppendHost(w.Bytes(), "example.com")
+	read := func(s Sections[*[3]string]) (v [3]string) {
+		c := NewReader(data)
+		s.Code(c, &v)
+		require.NoError(t, c.Err())
+		return v
+	}
+
+	assert.Equal(t, "example.com", Host(data))
+	assert.Equal(t, values, read(all))
+	assert.Equal(t, [3]string{"a"}, read(Sections[*[3]string]{2: first}))
 }
 
 // TestCodecErrors checks that the methods of a Codec record an error for
