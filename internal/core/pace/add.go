@@ -40,7 +40,7 @@ type Arrival struct {
 type Audience uint8
 
 // These are the audiences, from the widest to the narrowest. Snapshots contain
-// the values, so the list only grows at the end.
+// the values, so a new audience in the middle would need a rank of its own.
 const (
 	Room             Audience = iota // all occupants of a room
 	MentionedViaRoom                 // like Mentioned, but the app may drop it for its room

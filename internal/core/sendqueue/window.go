@@ -215,8 +215,8 @@ func (w *window) needed(busy int) int {
 	} else if r.slots > w.base {
 		n = min(n, r.slots+r.before)
 	}
-	forSize := min(max(w.part(usualSpare), l.backlog/backlogRounds), w.part(mostSpare))
-	forSize -= min(busy, w.part(w.base)) // it includes the gate, even if that is busy
+	spare := min(max(w.part(usualSpare), l.backlog/backlogRounds), w.part(mostSpare))
+	forSize := spare - min(busy, w.part(w.base)) // spare includes the gate, even if that is busy
 	forPace := scale(max(w.part(amplePace), l.backlog), l.trip, time.Second)
 	return min(n, busy+min(forSize, forPace))
 }
