@@ -12,8 +12,6 @@ import (
 // The encoding is a version number, followed by sections. Each section consists
 // of a tag, a length and data of this length. Readers skip sections with
 // unknown tags, so an older release can read data that a newer one has stored.
-// Stores and a cluster's nodes have the numbers below, so each of their lists
-// only grows at the end.
 const wishesVersion = 1
 
 // These are the tags of the sections.

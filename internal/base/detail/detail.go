@@ -1,13 +1,13 @@
 // Package detail names the causes that the public types show as text, such as
 // in Verdict.Detail, and has their words.
 //
-// The code that decides works with a Cause, and writes its words last. A
-// Verdict cannot keep the Cause beside them, because programs build Verdicts
-// and compare them with literals. So the code that gets a public type turns the
-// text back with a function in read.go. No other code looks at these words.
+// The code that decides works with a Cause, and writes its words last. The code
+// that gets a public type turns the text back with a function in read.go. No
+// other code looks at these words.
 //
-// Recordings, Stores and the other nodes of a cluster have the same texts. If
-// you change one, read.go must still recognise its old form.
+// A Cause in the Verdict would not replace read.go, because recordings, Stores
+// and older nodes of a cluster have only the texts. If you change a text,
+// read.go must still recognise its old form.
 package detail
 
 import "fmt"

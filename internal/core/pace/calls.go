@@ -119,7 +119,6 @@ func (p *Pacer[S, C]) RecordSign(s Sign) Ring {
 // better than a silent one.
 type ringEvidence uint8
 
-// A cluster's nodes exchange these numbers, so the list only grows at the end.
 const (
 	// ringUnanswered is set if a publish of the call was sent, and got no
 	// reply.

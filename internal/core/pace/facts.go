@@ -13,8 +13,7 @@ import (
 // class of its stanzas.
 type Class uint8
 
-// These are the classes. Snapshots contain their values, so the list only grows
-// at the end.
+// These are the classes.
 const (
 	Plain     Class = iota // a silent wake-up
 	Important              // an alert

@@ -24,8 +24,7 @@ type Stanza struct {
 }
 
 // Flags is a set of properties of an entry. With a bool for each, an entry
-// would be half as large again. Snapshots contain their values, so the
-// list only grows at the end.
+// would be half as large again.
 type Flags uint8
 
 const (
