@@ -57,7 +57,7 @@ func checkRestart(c *check) {
 	case !keepsAlert && slices.ContainsFunc(restarted.Engines, c.lacksKeeper):
 		c.section = guide.Registrations
 		c.hint("a restart loses a waiting alert, because the Store is not a push.Keeper; " +
-			"if a type of your own wraps the Store, give it the method Unwrap")
+			"implement that interface, or if your type wraps a Keeper, give it the method Unwrap")
 	case !keepsAlert:
 		c.hint("a restart loses a waiting alert; give Close a new context, " +
 			"close the database after it, and do not set Config.Keep to KeepNone")
