@@ -541,6 +541,15 @@ func TestIntegrationRestartsByHand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
 }
 
+// The new Host has not seen the messages that the old one has stored offline.
+func TestIntegrationRestartsWithOfflineStorage(t *testing.T) {
+	testenv.Long(t)
+	b := build{stores: true, restarts: true, failOnHints: true}
+	synctest.Test(t, func(t *testing.T) { pushtest.Integration(t, b.start) })
+	b.mistake = "no delay"
+	synctest.Test(t, func(t *testing.T) { require.Contains(t, b.reported(t), "<delay/>") })
+}
+
 // failures collects what pushtest.Integration reports.
 type failures struct {
 	testing.TB
