@@ -137,9 +137,9 @@ func AppendHost(data []byte, host string) []byte {
 	for later.More() && later.b[0] < hostTag { // a larger tag begins with a larger byte
 		later.nextSection()
 	}
-	section := NewWriter([]byte{hostTag})
-	section.String(&host)
-	data = slices.Insert(data, len(data)-len(later.b), section.b...)
+	head := append(make([]byte, 0, 64), hostTag) // a usual name fits, and stays on the stack
+	head = binary.AppendUvarint(head, uint64(len(host)))
+	data = slices.Insert(data, len(data)-len(later.b), append(head, host...)...)
 	setChecksum(data)
 	return data
 }

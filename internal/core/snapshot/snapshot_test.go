@@ -63,6 +63,19 @@ func TestLargeTags(t *testing.T) {
 	assert.Equal(t, [3]string{"a"}, read(Sections[*[3]string]{2: first}))
 }
 
+// TestWritingAllocatesNothing checks a buffer with enough capacity. An Engine
+// takes both steps for each snapshot that it stores.
+func TestWritingAllocatesNothing(t *testing.T) {
+	buffer := make([]byte, 0, 1024)
+	text := strings.Repeat("a", 200)
+	w := NewWriter(nil)
+	assert.Zero(t, testing.AllocsPerRun(10, func() {
+		w.b = buffer
+		Sections[*string]{2: func(c *Codec, v *string) { c.String(v) }}.Code(w, &text)
+		AppendHost(w.b, "chat.example.com")
+	}))
+}
+
 // TestCodecErrors checks that the methods of a Codec record an error for
 // invalid data, and return zero after an error, so that loops over lists end.
 func TestCodecErrors(t *testing.T) {
