@@ -148,7 +148,8 @@ type Message struct {
 
 	ns   string // namespace of the message element
 	body string
-	// fileAddress is the <url/> of a shared file (XEP-0066), or empty.
+	// fileAddress is the <url/> of a shared file (XEP-0066), or else its first
+	// source, or empty.
 	fileAddress string
 	// translations contains the further bodies. A newline precedes each.
 	translations []byte
@@ -404,13 +405,9 @@ func (m *Message) Text() (shown, hidden string) {
 // StandsForFile reports whether text, which the method Text has returned, is a
 // fallback for a file that m shares, or only repeats the file's address. A
 // location is no file, although apps share it in the same way ("geo:…").
-//
-// Limit: The sources of XEP-0447 and XEP-0385 are not read. If there is no
-// <url/> of XEP-0066 beside them, any single link counts as the address.
 func (m *Message) StandsForFile(text string) bool {
 	text = strings.TrimSpace(text)
-	isLink := strings.Contains(text, "://") && !strings.ContainsAny(text, " \n")
-	isAddress := isLink && (m.fileAddress == "" || strings.TrimSpace(m.fileAddress) == text)
+	isAddress := strings.Contains(text, "://") && text == strings.TrimSpace(m.fileAddress)
 	return m.File && !m.Encrypted && !m.spoiler && (m.bodyIsFallback || isAddress)
 }
 

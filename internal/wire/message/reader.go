@@ -455,7 +455,9 @@ func (m *Message) readChild(r *stanzaxml.Reader) {
 			m.readStanzaID(r)
 		}
 	case "file-sharing": // XEP-0447
-		m.File = m.File || space == nsSFS
+		if space == nsSFS {
+			m.readSharedFile(r)
+		}
 	case "sources":
 		m.Source = m.Source || space == nsSFS
 	case "attach-to": // XEP-0367
@@ -562,7 +564,20 @@ func (m *Message) readReference(r *stanzaxml.Reader) {
 	if r.SharedAttr("type") == "mention" {
 		m.addMention(Mention{URI: r.SharedAttr("uri"), Reference: true})
 	}
-	m.File = m.File || hasChild(r, nsSIMS, "media-sharing")
+	for range r.Named(nsSIMS, "media-sharing") {
+		m.readSharedFile(r)
+	}
+}
+
+// readSharedFile reads a <file-sharing/> (XEP-0447) or a <media-sharing/>
+// (XEP-0385). Their sources name the attribute with the address differently.
+func (m *Message) readSharedFile(r *stanzaxml.Reader) {
+	m.File = true
+	for range r.Named(r.Space, "sources") {
+		for range r.Children {
+			m.fileAddress = cmp.Or(m.fileAddress, r.SharedAttr("target"), r.SharedAttr("uri"))
+		}
+	}
 }
 
 // isOwnNS reports whether a child with the namespace ns belongs to the message
