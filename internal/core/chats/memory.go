@@ -28,19 +28,24 @@ func (m *Memory) Prune(now time.Time, maxAge time.Duration) {
 	})
 }
 
-// Adopt takes each list of old that is empty in m. The argument old is the
-// account's Memory from another process, and must not be used afterwards. The
-// hashes of both must have the same key.
+// Adopt adds the lines and chats of old to m, as the older ones. It takes the
+// calls and the drafts of old only if m has none. The argument old is another
+// Memory of the account, and must not be used afterwards. The hashes of both
+// must have the same key.
 func (m *Memory) Adopt(old *Memory) {
 	if len(m.calls) == 0 {
 		m.calls = old.calls
 	}
-	if len(m.written) == 0 {
-		m.written = old.written
-	}
 	if len(m.drafted) == 0 {
 		m.drafted = old.drafted
 	}
+	for _, line := range m.written.lines() {
+		old.NoteLine(line)
+	}
+	for _, chat := range m.written.chats() {
+		old.NoteChat(chat)
+	}
+	m.written = old.written
 }
 
 // A Part is one of the lists of a Memory. Each is in another section of a

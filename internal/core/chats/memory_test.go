@@ -90,5 +90,29 @@ func TestAdopt(t *testing.T) {
 
 	full := fullMemory(3)
 	full.Adopt(fullMemory(1))
-	assert.Equal(t, fullMemory(3), full)
+	want := fullMemory(3)
+	want.written = writtenList{101, 103, endOfLines, 1, 3}
+	assert.Equal(t, want, full)
+
+	full.Adopt(fullMemory(3)) // each hash is listed once
+	assert.Equal(t, want, full)
+}
+
+func TestAdoptKeepsTheLimits(t *testing.T) {
+	var m, old Memory
+	for i := range maxWrittenLines {
+		old.NoteLine(nth(i))
+	}
+	for i := range maxWrittenChats {
+		old.NoteChat(nth(1000 + i))
+	}
+	limit := len(old.written)
+	m.NoteLine(99)
+	m.NoteChat(romeo)
+	m.Adopt(&old)
+	assert.Len(t, m.written, limit)
+	assert.True(t, m.HasWritten(99))
+	assert.True(t, m.HasWritten(romeo))
+	assert.False(t, m.HasWritten(nth(0)))
+	assert.False(t, m.HasWritten(nth(1000)))
 }

@@ -26,6 +26,9 @@ const (
 	maxWrittenChats = 256
 )
 
+// lines returns the first part of the list.
+func (l writtenList) lines() []uint32 { return l[:max(0, slices.Index(l, endOfLines))] }
+
 // chats returns the second part of the list.
 func (l writtenList) chats() []uint32 { return l[slices.Index(l, endOfLines)+1:] }
 
