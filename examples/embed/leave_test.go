@@ -18,6 +18,10 @@ var (
 	unregister = `<iq type="set" id="u" to="` + room + `">` +
 		`<query xmlns="` + nsRegister + `"><remove/></query></iq>`
 	mention = `<message type="groupchat" to="` + room + `"><body>juliet, come</body></message>`
+	// enableForRoom asks for all of the room's messages, as Snikket does.
+	enableForRoom = `<enable xmlns="urn:xmpp:push:0" jid="push.example.net" node="token">` +
+		`<groupchat xmlns="tigase:push:filter:groupchat:0">` +
+		`<room jid="` + room + `" allow="always"/></groupchat></enable>`
 )
 
 // setSwitch does what Siskin and Snikket do when their user joins the room,
@@ -97,6 +101,13 @@ func TestLeaveRoom(t *testing.T) {
 			phone.Close()
 			s.write(other, `<presence to="`+room+`/juliet"><show>away</show></presence>`)
 		}, 0},
+		"while her laptop stays, and her app still lists the room": {
+			func(s *story, phone *peer.Client) {
+				require.Equal(s, "result", s.set(phone, juliet, enableForRoom))
+				s.write(s.connect("juliet", "laptop"), join)
+				s.write(phone, leave+unregister)
+				phone.Close()
+			}, 0},
 		"and she joins again": {func(s *story, phone *peer.Client) {
 			s.write(phone, leave+unregister)
 			phone.Close()
