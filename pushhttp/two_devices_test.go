@@ -1,6 +1,7 @@
 package pushhttp
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -326,5 +327,39 @@ func TestWakeWithPseudonymsIsForOneDevice(t *testing.T) {
 		pages.data(w.Header().Get("Location"), &page)
 		require.Len(s.t, page.Messages[0].Devices, 1)
 		assert.Equal(s.t, MarkWoken, page.Messages[0].Devices[0].Mark)
+	})
+}
+
+// callsOnly is a Vetoer that keeps messages from the token "calls".
+type callsOnly struct{}
+
+func (callsOnly) VetoStanza(r *push.Registration, st push.Stanza) string {
+	if r.Node == "calls" && st.Class != push.ClassUrgent {
+		return "only for calls"
+	}
+	return ""
+}
+
+func (callsOnly) VetoPublish(context.Context, *push.Notification) string { return "" }
+
+// A phone has two tokens, and its session is bound to the one for calls. The
+// other token would have been notified, so it has missed the message.
+func TestDisabledSecondTokenMissesQueuedMessage(t *testing.T) {
+	onStage(t, push.Config{Veto: callsOnly{}}, func(s *stage) {
+		s.raise(push.SessionOpen{Session: onPhone, JID: juliet + "/phone"},
+			push.PushEnable{Session: onPhone, Key: push.Key{Service: appServer, Node: "chats"}},
+			push.PushEnable{Session: onPhone, Key: push.Key{Service: appServer, Node: "calls"}},
+			push.HibernationStart{Session: onPhone})
+		s.replies.set("chats", errLost)
+		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("refused", juliet)})
+		time.Sleep(time.Minute)
+		require.Equal(t, []string{"chats"}, s.disabled(juliet))
+
+		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("missed", juliet)})
+		time.Sleep(time.Minute)
+		missed := s.readTwins(userPage).Messages[0]
+		assert.Contains(t, missed.Story, "missed")
+		assert.Contains(t, missed.Devices, twinAnswer{"phone (chats)", MarkOff})
+		assert.True(t, missed.Trouble)
 	})
 }
