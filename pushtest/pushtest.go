@@ -24,9 +24,10 @@
 // which reach a real server through clients.go. After each step, it compares
 // the server's publishes with an exact list (integration_pushes.go).
 //
-// The checks of integration_checks.go and integration_events.go follow. They
-// expect no exact list, and fail only if a user is harmed. At the end,
-// integration_explain.go names the causes of the failures.
+// The checks of integration_checks.go, integration_events.go,
+// integration_duties.go and integration_restart.go follow. They expect no exact
+// list, and fail only if a user is harmed. At the end, integration_explain.go
+// names the causes of the failures.
 //
 // The other functions are tables of subtests, in store.go, keeper.go,
 // publisher.go and publisher_push2.go.
