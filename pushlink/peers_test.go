@@ -30,8 +30,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	xmpppeer "github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/daemon"
+	xmpppeer "github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )

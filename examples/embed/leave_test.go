@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push/examples/embed/xmpp"
-	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/test/peer"
 	tree "github.com/xmpp-push/push/internal/wire/element"
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/examples/embed/site"
 	"github.com/xmpp-push/push/examples/embed/xmpp"
-	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/peer"
 	tree "github.com/xmpp-push/push/internal/wire/element"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/test/peer"
 )
 
 // unmanagedPhone returns Juliet's phone, which has enabled push, but not stream

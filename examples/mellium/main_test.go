@@ -27,8 +27,8 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/double"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushtest"

@@ -23,7 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"mellium.im/sasl"
 
-	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/wire/element"
 )
 

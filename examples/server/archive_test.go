@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/wire/element"
 )
 

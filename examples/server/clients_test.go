@@ -32,7 +32,7 @@ import (
 	"mellium.im/xmpp/stanza"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 

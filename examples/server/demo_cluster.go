@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/test/freeport"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/wire/element"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/internal/base/words"
-	"github.com/xmpp-push/push/internal/system/peer"
 	"github.com/xmpp-push/push/internal/system/textfile"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/wire/element"
 )
 

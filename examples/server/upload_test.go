@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/wire/element"
 )
 

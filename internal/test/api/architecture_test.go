@@ -25,7 +25,7 @@ import (
 // TestArchitecture checks the borders that internal/README.md describes.
 func TestArchitecture(t *testing.T) {
 	t.Run("imports have one direction", testLayers)
-	t.Run("the rooms stay apart", testRooms)
+	t.Run("packages with a private state stay apart", testApart)
 	t.Run("the core is pure", testCore)
 }
 
@@ -108,8 +108,9 @@ func testLayers(t *testing.T) {
 	}
 }
 
-// testRooms checks which rooms import each other, also through other packages.
-func testRooms(t *testing.T) {
+// testApart checks which packages with a private state import each other, also
+// through other packages.
+func testApart(t *testing.T) {
 	mayImport := map[string][]string{
 		"core/pace":      {"core/sendqueue"},
 		"core/chats":     nil,
@@ -117,12 +118,12 @@ func testRooms(t *testing.T) {
 		"shell/dispatch": {"core/sendqueue"},
 		"shell/handover": nil,
 	}
-	for room, allowed := range mayImport {
-		for _, name := range goList(t, "-deps", internalPath+room+"/...") {
+	for own, allowed := range mayImport {
+		for _, name := range goList(t, "-deps", internalPath+own+"/...") {
 			other := strings.TrimPrefix(name, internalPath)
-			_, isRoom := mayImport[other]
-			if isRoom && other != room && !slices.Contains(allowed, other) {
-				t.Errorf("%s imports %s", room, other)
+			_, isListed := mayImport[other]
+			if isListed && other != own && !slices.Contains(allowed, other) {
+				t.Errorf("%s imports %s", own, other)
 			}
 		}
 	}

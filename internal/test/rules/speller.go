@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/operator/redact"
+	"github.com/xmpp-push/push/internal/inside/redact"
 )
 
 // speller changes the spelling of addresses, as on servers that do not

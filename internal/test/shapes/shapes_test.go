@@ -21,7 +21,7 @@ import (
 	"mellium.im/xmpp/jid"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/operator/redact"
+	"github.com/xmpp-push/push/internal/inside/redact"
 	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/internal/wire/element"

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/operator/redact"
+	"github.com/xmpp-push/push/internal/inside/redact"
 	"github.com/xmpp-push/push/internal/shell/relay"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )

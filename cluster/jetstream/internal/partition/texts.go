@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/operator/redact"
+	"github.com/xmpp-push/push/internal/inside/redact"
 	"github.com/xmpp-push/push/wishes"
 )
 

@@ -7,7 +7,7 @@ import (
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/base/deadline"
-	"github.com/xmpp-push/push/internal/operator/redact"
+	"github.com/xmpp-push/push/internal/inside/redact"
 	"github.com/xmpp-push/push/internal/wire/addr"
 )
 

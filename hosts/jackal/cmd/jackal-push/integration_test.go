@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	pushjackal "github.com/xmpp-push/push/hosts/jackal"
-	"github.com/xmpp-push/push/internal/system/peer"
+	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/internal/wire/element"
 	"github.com/xmpp-push/push/pushtest"
