@@ -459,6 +459,7 @@ type copyMonitor struct {
 	// Only the method check uses the fields below. Its calls do not overlap.
 	all    int                             // copies of the log
 	copies map[string]map[string]copyState // by stream and server
+	lost   map[string]time.Time            // the last sign of a loss, by server
 	logged map[string]time.Time            // the last warning, by server
 }
 
@@ -494,6 +495,7 @@ type copyStatus struct {
 func (m *copyMonitor) check(info *jetstream.StreamInfo, now time.Time, log *nodeLog) {
 	if m.copies == nil {
 		m.copies = make(map[string]map[string]copyState)
+		m.lost = make(map[string]time.Time)
 		m.logged = make(map[string]time.Time)
 	}
 	stream := info.Config.Name
@@ -504,10 +506,12 @@ func (m *copyMonitor) check(info *jetstream.StreamInfo, now time.Time, log *node
 	case isOnlyCopy(info):
 		delete(m.copies, stream)
 	case isFromLeader(info):
+		m.recordLosses(info, now)
 		servers := withMissingCopies(info)
 		m.copies[stream] = m.confirmCopies(m.copies[stream], servers, now)
 		m.warn(stream, servers, now, log)
 	default:
+		m.recordLosses(info, now)
 		servers := withMissingCopies(info)
 		m.copies[stream] = doubtCopies(m.copies[stream], servers, now)
 		m.warn(stream, servers, now, log)
@@ -522,6 +526,25 @@ func (m *copyMonitor) check(info *jetstream.StreamInfo, now time.Time, log *node
 	}
 	slices.Sort(late)
 	m.status.Store(&copyStatus{all: m.all, outdated: slices.Compact(late)})
+}
+
+// recordLosses ends the trust in all copies of each server that is offline, or
+// that no longer answers the stream's leader. Such a server can return without
+// its data, and get one stream while another has no leader to report the lack.
+func (m *copyMonitor) recordLosses(info *jetstream.StreamInfo, now time.Time) {
+	for _, p := range info.Cluster.Replicas {
+		isSilent := isFromLeader(info) && !hasAnswered(p, timing.CopySilent)
+		if !p.Offline && !isSilent {
+			continue
+		}
+		m.lost[p.Name] = now
+		for _, copies := range m.copies {
+			if c, ok := copies[p.Name]; ok {
+				c.trusted = false
+				copies[p.Name] = c
+			}
+		}
+	}
 }
 
 // withMissingCopies returns the servers of a stream, and adds an offline
@@ -543,20 +566,18 @@ func withMissingCopies(info *jetstream.StreamInfo) *jetstream.ClusterInfo {
 // leader.
 func (m *copyMonitor) confirmCopies(was map[string]copyState, answer *jetstream.ClusterInfo,
 	now time.Time) map[string]copyState {
-	// The leader calls a replica current for ten seconds after its last answer
-	// (clusterInfo in server/jetstream_cluster.go). An answer from before the
-	// start of this node can be from the machine that this one replaces.
-	recent := min(timing.CopySilent, now.Sub(m.started))
 	copies := map[string]copyState{answer.Leader: {trusted: true}}
 	for _, p := range answer.Replicas {
-		c := was[p.Name].doubt(now)
-		switch {
-		case p.Offline || !hasAnswered(p, recent):
-			c.trusted = false
-		case p.Current:
-			c = copyState{trusted: true}
+		// The leader calls a replica current for ten seconds after its last
+		// answer (clusterInfo in server/jetstream_cluster.go). An answer from
+		// before the start of this node, or before the loss of the server, can
+		// be from a machine that was replaced.
+		recent := min(now.Sub(m.started), now.Sub(m.lost[p.Name]))
+		if p.Current && hasAnswered(p, recent) {
+			copies[p.Name] = copyState{trusted: true}
+		} else {
+			copies[p.Name] = was[p.Name].doubt(now)
 		}
-		copies[p.Name] = c
 	}
 	return copies
 }
@@ -574,11 +595,7 @@ func doubtCopies(was map[string]copyState, answer *jetstream.ClusterInfo,
 		copies[answer.Leader] = was[answer.Leader].doubt(now)
 	}
 	for _, p := range answer.Replicas {
-		c := was[p.Name].doubt(now)
-		if p.Offline {
-			c.trusted = false
-		}
-		copies[p.Name] = c
+		copies[p.Name] = was[p.Name].doubt(now)
 	}
 	return copies
 }

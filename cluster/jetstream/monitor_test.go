@@ -438,6 +438,40 @@ func TestLateCopies(t *testing.T) {
 	}
 }
 
+// The log's leader finds that s1 is gone. A machine with an empty folder takes
+// its place, and gets the log first.
+func TestLostServerMustProveEachCopy(t *testing.T) {
+	const bucket, lately = "KV_push_registrations", time.Millisecond
+	type peer = jetstream.PeerInfo
+	complete := peer{Current: true, Active: lately}
+	leaderless := leaderInfo(bucket, complete)
+	leaderless.Cluster.Leader = ""
+	outdated := leaderInfo(bucket, peer{Current: true, Active: 3 * time.Second})
+	for name, c := range map[string]struct {
+		loss peer
+		then *jetstream.StreamInfo // the bucket after the loss
+	}{
+		"offline, and the bucket has no leader": {peer{Offline: true, Active: lately}, leaderless},
+		"silent, and the bucket has no leader":  {peer{Active: 7 * time.Second}, leaderless},
+		"the old machine has answered lately":   {peer{Offline: true, Active: lately}, outdated},
+	} {
+		t.Run(name, func(t *testing.T) {
+			now := time.Now()
+			m := copyMonitor{started: now.Add(-time.Hour)}
+			log := &nodeLog{Logger: slog.New(slog.DiscardHandler)}
+			late := func(ofBucket *jetstream.StreamInfo, inLog peer) []string {
+				now = now.Add(time.Second)
+				m.check(ofBucket, now, log)
+				m.check(leaderInfo("LOG", inLog), now, log)
+				return m.status.Load().outdated
+			}
+			assert.Equal(t, []string{"s1"}, late(leaderInfo(bucket, complete), c.loss))
+			assert.Equal(t, []string{"s1"}, late(c.then, complete))
+			assert.Empty(t, late(leaderInfo(bucket, complete), complete))
+		})
+	}
+}
+
 // A server that has yet to create its copy does not find a stream either. With
 // a second missing stream, cluster.md says to restore the backup.
 func TestOneAnswerMakesNoStreamMissing(t *testing.T) {
