@@ -44,7 +44,7 @@ func (s *server) setInRoom(x *session, inRoom bool) error {
 }
 
 // register handles a request for the room's registration. Siskin, Snikket and
-// Gajim remove the registration when their user leaves the group for good.
+// Gajim remove the registration when their user leaves the group permanently.
 //
 // Limit: their switch for the room's alerts sends the same request. So it is on
 // again after the next join, which an app sends by itself in a new session.
