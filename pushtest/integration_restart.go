@@ -2,6 +2,7 @@ package pushtest
 
 import (
 	"slices"
+	"time"
 
 	"github.com/xmpp-push/push/internal/base/guide"
 	"github.com/xmpp-push/push/internal/shell/probe"
@@ -31,10 +32,12 @@ func checkRestart(c *check) {
 	c.server.Route(c.message("nurse", body))
 	c.isAlerted(nurseNode, maxWait)
 
+	began := time.Now()
 	restarted, hasClosed := c.restart()
 	c.isAlerted(nurseNode, quietTime) // the old server may have sent this try
 	c.service.setFailure(nurseNode, "")
-	keepsAlert := c.isAlerted(nurseNode, ackTime)
+	// The wait for the next try has doubled with each failure meanwhile.
+	keepsAlert := c.isAlerted(nurseNode, ackTime+2*time.Since(began))
 	c.server.Route(c.message("nurse", body))
 	keepsDevices := c.isAlerted(nurseNode, maxWait)
 
