@@ -45,9 +45,6 @@ func respelled(ev push.Event) push.Event {
 // decide passes an event to the Engine. If it makes a removal for two
 // spellings, the Decision has the effects of both.
 func (h *Host) decide(ctx context.Context, ev push.Event) (push.Decision, error) {
-	if removed, ok := ev.(push.AccountRemoved); ok {
-		h.forgetLastRead(accountOf(removed.Account))
-	}
 	prepared := respelled(ev)
 	if prepared == nil {
 		return h.engine.Handle(ctx, ev)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
@@ -134,49 +133,4 @@ func TestMisspelledRemovalPastHostIsMisuse(t *testing.T) {
 		require.Error(w, w.Close(w.Context()))
 		w.start()
 	})
-}
-
-// signOutNode is the node of a cluster, on which the test can announce another
-// node's SignOut.
-type signOutNode struct {
-	engineFunc
-	follow func(ctx context.Context, account string) error
-}
-
-func (n *signOutNode) HandleSignOuts(f func(context.Context, string) error) { n.follow = f }
-func (n *signOutNode) AnnounceSignOut(context.Context, string) error        { return nil }
-
-// An idle server would otherwise keep an erased account's last text for good.
-func TestErasureLeavesNoText(t *testing.T) {
-	const spelled = "Juliet@Example.com"
-	for name, erase := range map[string]func(*world, *signOutNode) error{
-		"SignOut": func(w *world, _ *signOutNode) error {
-			return w.SignOut(w.Context(), spelled)
-		},
-		"another node": func(w *world, n *signOutNode) error {
-			return n.follow(w.Context(), juliet)
-		},
-		"Raise": func(w *world, _ *signOutNode) error {
-			w.Raise(push.AccountRemoved{Account: spelled})
-			return w.Wait(w.Context(), juliet)
-		},
-		"Handle": func(w *world, _ *signOutNode) error {
-			_, err := w.Handle(w.Context(), push.AccountRemoved{Account: juliet})
-			return err
-		},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			w := &world{T: t}
-			node := &signOutNode{engineFunc: w.receive}
-			var err error
-			w.Host, _, err = pushhost.New(push.Config{},
-				func(push.Config) (*signOutNode, error) { return node, nil })
-			require.NoError(t, err)
-			defer w.Close(t.Context())
-			w.chat("1")
-			require.NotZero(t, w.KeptText())
-			require.NoError(t, erase(w, node), name)
-			require.Zero(t, w.KeptText(), name)
-		})
-	}
 }

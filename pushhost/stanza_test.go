@@ -361,6 +361,32 @@ func TestLongMessageIsNotKept(t *testing.T) {
 	}
 }
 
+// The Host is not told if pushstore erases an account. So it must forget each
+// text by itself, even if no further message comes.
+func TestIdleHostKeepsNoText(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		for _, id := range []string{"1", "2"} {
+			w.chat(id)
+			require.NotZero(w, w.KeptText())
+			synctest.Sleep(5 * time.Second)
+			require.Zero(w, w.KeptText())
+		}
+	})
+}
+
+// A server stores the queue of a session after SignOut has returned.
+func TestErasureLeavesNoText(t *testing.T) {
+	inWorld(t, push.Config{}, func(w *world) {
+		s := w.phone("phone")
+		m := w.chat("1", s)
+		require.NoError(w, w.SignOut(w.Context(), juliet))
+		s.Close()
+		w.Offline(juliet, m)
+		synctest.Sleep(5 * time.Second)
+		require.Zero(w, w.KeptText())
+	})
+}
+
 func TestBodyDeclaresItsNamespace(t *testing.T) {
 	inWorld(t, push.Config{}, func(w *world) {
 		w.phone("phone").Close()
