@@ -100,6 +100,9 @@ func testLayers(t *testing.T) {
 			if name == rootPath && other == internalPath+"inside/door" {
 				continue
 			}
+			if name == rootPath {
+				assert.NotEqual(t, "system", placeOf(other), "%s imports %s", name, other)
+			}
 			isOurs := strings.HasPrefix(other+"/", rootPath+"/")
 			if isOurs && !slices.Contains(layers[:own+1], placeOf(other)) {
 				t.Errorf("%s imports %s", name, other)
