@@ -69,7 +69,7 @@ func TestHideLeavesNames(t *testing.T) {
 	for _, text := range []string{
 		"Juliet.Capulet1597OfVerona@example.com 14:02", "eu1.prod.push.example.net",
 		"cancel/internal-server-error", "juliet 2026-01-31 14:02", Short(ofApple),
-		"JulietCapulet1597OfVerona|away%irc.example.net@irc.example.com",
+		"JulietCapulet159|away%irc.example.net@irc.example.com",
 		"juliet@example.com/0b7f4c1e-52d9-4a63-9e08-c3a1d6f27b45",
 	} {
 		assert.Equal(t, text, Hide(text))
@@ -81,6 +81,19 @@ func TestHideFindsTokenAtAnyJoint(t *testing.T) {
 		for _, node := range []string{ofApple, ofGoogle} {
 			assert.NotContains(t, Hide("juliet@example.com"+joint+node), node[24:32], joint)
 			assert.NotContains(t, Hide(node+joint+"juliet@example.com"), node[24:32], joint)
+		}
+	}
+}
+
+// A short token, a bar and a JID have the form of an address from IRC.
+func TestHideFindsTokenOfAnyLengthInRow(t *testing.T) {
+	for n := maxWhole + 1; n <= len(ofGoogle); n++ {
+		node := ofGoogle[:n]
+		for _, row := range []string{
+			node + "|juliet@example.com", node + "||juliet@example.com|phone",
+			"phone|" + node + "|juliet@example.com", "juliet@example.com|" + node,
+		} {
+			assert.Equal(t, Short(node), Hide(row), row)
 		}
 	}
 }
