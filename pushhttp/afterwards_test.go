@@ -408,6 +408,25 @@ func TestEachTroubleKeepsItsText(t *testing.T) {
 	})
 }
 
+// Phones get lost all day, and the service puts an ID into each error's text.
+func TestChangingTextsMakeOneIncident(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		for i := range 10 {
+			for j, reply := range []error{lostWith(fmt.Sprint("request #", i)), nil} {
+				account := fmt.Sprint("user", i, "-", j, "@example.com")
+				s.replies.set(phone.Node, reply)
+				s.enable(account, phone)
+				s.storeOffline("m", account, 5*time.Minute)
+			}
+		}
+		assert.Len(s.t, s.incidents(), 1)
+		s.shows(servicesPage, "request #9")
+		s.lacks(servicesPage, "request #5")
+		pages := s.with(Config{History: s.History, Pseudonyms: true})
+		assert.NotContains(s.t, pages.says(servicesPage), "request #")
+	})
+}
+
 // Juliet's phone is gone. Then the service fails for three other users.
 func TestOverviewAndServiceCountTheSameUsers(t *testing.T) {
 	for _, failure := range []error{push.ErrNotReached, errOverloaded} {

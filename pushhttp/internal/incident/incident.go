@@ -3,8 +3,7 @@
 //
 // An incident is a time in which a service fails with one error. The next
 // accepted notification ends it. Short incidents within an hour of each other
-// are then joined if their errors have the same text, but an outage always
-// stays apart.
+// are then joined, but an outage always stays apart.
 package incident
 
 import (
@@ -20,6 +19,9 @@ const (
 	// MaxUsers limits the users of an incident.
 	MaxUsers = 1000
 
+	// maxTexts limits Incident.Texts, because a service can put an ID into each
+	// text.
+	maxTexts = 3
 	// joinWithin is the longest pause between two parts of an incident.
 	joinWithin = time.Hour
 	// keepFor is the age from which a large incident gives way to a small one.
@@ -43,6 +45,9 @@ type Incident struct {
 	Tries int
 	// Joined is the number of later incidents that were joined to this one.
 	Joined int
+	// Texts are the latest different texts of the error. Copies of an Incident
+	// share them, so no element may be overwritten.
+	Texts []string
 
 	isOutage bool // one of the failures had IsOutage
 	users    map[string]bool
@@ -58,6 +63,13 @@ func (c *Incident) Users() (n int, names []string) {
 func (c *Incident) addUser(account string) {
 	if len(c.users)+c.erased < MaxUsers {
 		c.users[account] = true
+	}
+}
+
+func (c *Incident) addText(text string) {
+	if !slices.Contains(c.Texts, text) {
+		c.Texts = append(c.Texts, text)
+		c.Texts = c.Texts[max(len(c.Texts)-maxTexts, 0):]
 	}
 }
 
@@ -105,6 +117,7 @@ func (l *Log) Add(f Failure) {
 		l.all = append(l.all, c)
 	}
 	c.addUser(f.Account)
+	c.addText(f.Text)
 	c.Last = f
 	c.Last.Account = ""
 	c.Tries++
@@ -146,8 +159,7 @@ func (l *Log) End(service string, at time.Time) {
 	for c := l.latest(service, isCurrent); c != nil; c = l.latest(service, isCurrent) {
 		c.Ended = at
 		earlier := l.latest(service, func(o *Incident) bool {
-			isAlike := o.Last.Error == c.Last.Error && o.Last.Text == c.Last.Text
-			return o != c && isAlike && c.Began.Sub(o.Last.Ended) < joinWithin
+			return o != c && o.Last.Error == c.Last.Error && c.Began.Sub(o.Last.Ended) < joinWithin
 		})
 		if earlier != nil && !earlier.isOutage && !c.isOutage {
 			earlier.join(c)
@@ -160,6 +172,9 @@ func (l *Log) End(service string, at time.Time) {
 func (c *Incident) join(later *Incident) {
 	for account := range later.users {
 		c.addUser(account)
+	}
+	for _, text := range later.Texts {
+		c.addText(text)
 	}
 	c.Last = later.Last
 	c.Ended = later.Ended
