@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/wishes"
 )
 
 // This file tests the pages of a user who has two devices, as after each
@@ -361,5 +362,57 @@ func TestDisabledSecondTokenMissesQueuedMessage(t *testing.T) {
 		assert.Contains(t, missed.Story, "missed")
 		assert.Contains(t, missed.Devices, twinAnswer{"phone (chats)", MarkOff})
 		assert.True(t, missed.Trouble)
+	})
+}
+
+// Siskin has the same resource on all iPhones, so a session can belong to
+// either of two phones, and its queue notifies both.
+func TestDisabledSecondIPhoneMissesQueuedMessage(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		for _, node := range []string{"first", "second"} {
+			s.raise(push.SessionClose{Session: onPhone},
+				push.SessionOpen{Session: onPhone, JID: juliet + "/iPhone"},
+				push.PushEnable{
+					Session: onPhone, Key: push.Key{Service: appServer, Node: node},
+					Wishes: &wishes.Wishes{Jingle: true},
+				},
+				push.HibernationStart{Session: onPhone})
+		}
+		s.replies.set("first", errLost)
+		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("refused", juliet)})
+		time.Sleep(time.Minute)
+		require.Equal(t, []string{"first"}, s.disabled(juliet))
+
+		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("missed", juliet)})
+		time.Sleep(time.Minute)
+		missed := s.readTwins(userPage).Messages[0]
+		assert.Contains(t, missed.Story, "missed")
+		assert.Contains(t, missed.Devices, twinAnswer{"iPhone (first)", MarkOff})
+	})
+}
+
+// The host has vetoed the message for the phone. That is no event of a tablet
+// at another push service.
+func TestVetoIsNoProblemOfDisabledDevice(t *testing.T) {
+	onStage(t, push.Config{Veto: callsOnly{}}, func(s *stage) {
+		s.raise(push.SessionOpen{Session: onPhone, JID: juliet + "/phone"},
+			push.PushEnable{Session: onPhone, Key: push.Key{Service: appServer, Node: "calls"}},
+			push.HibernationStart{Session: onPhone})
+		s.lose("push.example.org", "tablet", errLost)
+		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("vetoed", juliet)})
+		vetoed := s.readTwins(userPage).Messages[0]
+		assert.Contains(t, vetoed.Story, "vetoed")
+		assert.NotContains(t, vetoed.Devices, twinAnswer{"tablet", MarkOff})
+	})
+}
+
+// The host passes on the address as the sender has written it.
+func TestDisabledDeviceMissesMessageInAnySpelling(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, phone.Node, errLost)
+		s.raise(push.ArchiveAdded{Account: juliet, Stanza: chat("missed", "Juliet@Example.com")})
+		missed := s.readTwins(userPage).Messages[0]
+		assert.Contains(t, missed.Story, "missed")
+		assert.Equal(t, MarkOff, missed.Devices[0].Mark)
 	})
 }
