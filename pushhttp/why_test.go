@@ -247,20 +247,43 @@ func TestPageBeginsWithWhatFinallyHappened(t *testing.T) {
 	}
 }
 
-// A public room notifies only of mentions.
 func TestPageSaysThatUserWasMentioned(t *testing.T) {
-	for _, body := range []string{"Juliet, come in", "Good night"} {
-		onStage(t, push.Config{}, func(s *stage) {
-			s.enable(juliet, phone)
-			line := chat("m1", juliet)
-			line.From = "ball@rooms.example.net/Nurse"
-			line.Type = push.MessageGroupchat
-			line.Body = body
-			line.Info = &push.ChatInfo{Public: push.FactYes, Nick: "Juliet"}
-			s.raise(push.RoomMessage{Account: juliet, Stanza: line})
+	always := []wishes.ChatSetting{{Notify: wishes.NotifyAlways}}
+	for room, info := range map[string]*push.ChatInfo{
+		"public":  {Nick: "Juliet", Public: push.FactYes}, // it notifies only of mentions
+		"private": {Nick: "Juliet", Public: push.FactNo},
+		"always":  {Nick: "Juliet", Public: push.FactYes, Settings: always},
+		"unknown": nil,
+	} {
+		check := func(s *stage) {
+			lines := map[string]push.Stanza{
+				"plain": {Body: "Good night"},
+				"name":  {Body: "Juliet, come in"},
+				"reference": {
+					Body: "Come in", Details: &push.Details{Mentions: []push.Mention{{JID: juliet}}},
+				},
+			}
+			var queue []push.Stanza
+			for _, id := range []string{"plain", "name", "reference"} {
+				line := lines[id]
+				line.ID = id
+				line.From = "ball@rooms.example.net/Nurse"
+				line.To = juliet + "/phone"
+				line.Type = push.MessageGroupchat
+				line.Class = push.ClassImportant
+				line.Info = info
+				queue = append(queue, line)
+			}
+			s.raise(push.SessionOpen{Session: onPhone, JID: juliet + "/phone"},
+				push.PushEnable{Session: onPhone, Key: phone},
+				push.HibernationStart{Session: onPhone, Stanzas: queue})
 			time.Sleep(time.Minute)
-			assert.Equal(s.t, strings.Contains(body, "Juliet"),
-				strings.Contains(s.unfolded(), "was mentioned"), body)
-		})
+			for id := range lines {
+				want := id == "reference" || id == "name" && info != nil
+				page := s.says(pageURL("story", "jid", juliet, "stanza", id))
+				assert.Equal(s.t, want, strings.Contains(page, "was mentioned"), id)
+			}
+		}
+		t.Run(room, func(t *testing.T) { onStage(t, push.Config{}, check) })
 	}
 }
