@@ -69,7 +69,7 @@ func TestHideLeavesNames(t *testing.T) {
 	for _, text := range []string{
 		"Juliet.Capulet1597OfVerona@example.com 14:02", "eu1.prod.push.example.net",
 		"cancel/internal-server-error", "juliet 2026-01-31 14:02", Short(ofApple),
-		"JulietCapulet159|away%irc.example.net@irc.example.com",
+		"JulietCapulet1597OfVerona|away%irc.example.net@irc.example.com",
 		"juliet@example.com/0b7f4c1e-52d9-4a63-9e08-c3a1d6f27b45",
 	} {
 		assert.Equal(t, text, Hide(text))
