@@ -391,6 +391,32 @@ func TestDisabledSecondIPhoneMissesQueuedMessage(t *testing.T) {
 	})
 }
 
+// Siskin on an iPad has another resource, so the queue of an iPhone would not
+// have notified it.
+func TestDisabledIPadMissesNothingInQueueOfIPhone(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		for _, name := range []string{"iPad", "iPhone"} {
+			s.raise(push.SessionClose{Session: onPhone},
+				push.SessionOpen{Session: onPhone, JID: juliet + "/" + name},
+				push.PushEnable{
+					Session: onPhone, Key: push.Key{Service: appServer, Node: name},
+					Wishes: &wishes.Wishes{Jingle: true},
+				},
+				push.HibernationStart{Session: onPhone})
+		}
+		s.replies.set("iPad", errLost)
+		s.write()
+		require.Equal(t, []string{"iPad"}, s.disabled(juliet))
+		before := s.readTwins(userPage)
+
+		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("queued", juliet+"/iPhone")})
+		time.Sleep(time.Minute)
+		after := s.readTwins(userPage)
+		assert.Contains(t, after.Messages[0].Story, "queued")
+		assert.Equal(t, before.troubles(), after.troubles())
+	})
+}
+
 // The host has vetoed the message for the phone. That is no event of a tablet
 // at another push service.
 func TestVetoIsNoProblemOfDisabledDevice(t *testing.T) {
