@@ -17,14 +17,13 @@ import (
 // certificateFiles has the certificate of a public server.
 type certificateFiles struct {
 	chain, key string // the names of the files
-	domain     string
 	inUse      atomic.Pointer[tls.Certificate]
 }
 
 // open reads the first certificate. It only warns if other servers will reject
 // that one, because a renewal needs no restart, and some apps still work.
-func (f *certificateFiles) open() error {
-	c, err := f.read()
+func (f *certificateFiles) open(domain string) error {
+	c, err := f.read(domain)
 	if err != nil {
 		return fmt.Errorf("reading the certificate: %w", err)
 	}
@@ -40,7 +39,7 @@ func (f *certificateFiles) open() error {
 // spoilt them, the last good certificate stays in use.
 func (o Options) Certificate() (*tls.Certificate, error) {
 	previous := o.files.inUse.Load()
-	next, err := o.files.read()
+	next, err := o.files.read(o.Domain)
 	// A private authority fails both checks, and must not prevent a renewal.
 	if err == nil && (verify(previous) == nil || time.Now().After(next.Leaf.NotAfter)) {
 		err = verify(next)
@@ -54,10 +53,10 @@ func (o Options) Certificate() (*tls.Certificate, error) {
 }
 
 // read returns a certificate that is for the domain, and matches its key.
-func (f *certificateFiles) read() (*tls.Certificate, error) {
+func (f *certificateFiles) read(domain string) (*tls.Certificate, error) {
 	chain, chainErr := readPEM(f.chain)
 	key, keyErr := readPEM(f.key)
-	name, nameErr := idna.ToASCII(f.domain) // a certificate has the form of DNS
+	name, nameErr := idna.ToASCII(domain) // a certificate has the form of DNS
 	if err := errors.Join(chainErr, keyErr, nameErr); err != nil {
 		return nil, err
 	}

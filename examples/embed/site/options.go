@@ -86,8 +86,7 @@ func (o *Options) makePublic(domain string) error {
 	if o.files.chain == "" || o.files.key == "" {
 		return errors.New("a domain needs the flags -certificate and -key")
 	}
-	o.files.domain = o.Domain
-	if err := o.files.open(); err != nil {
+	if err := o.files.open(o.Domain); err != nil {
 		return err
 	}
 	return o.readAccounts(address)
