@@ -66,10 +66,9 @@ func (p *Handler) findHolders(ctx context.Context, v *holdersPage, at time.Time)
 	for _, r := range rs {
 		add(r.Account, r.Key)
 	}
-	p.cfg.History.walk(func(l *line) bool {
+	for l := range p.cfg.History.walk {
 		add(l.account.name, l.key)
-		return true
-	})
+	}
 	for _, account := range slices.Sorted(maps.Keys(found)) {
 		user := p.userLink(account)
 		user.To = accountAt(user.Text, at, "device", deviceKey(p.shown().key(found[account])))
