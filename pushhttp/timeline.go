@@ -315,12 +315,6 @@ func followsReply(l *line, earlier []line) bool {
 	})
 }
 
-// first returns the first n items, and the number of the others.
-func first[T any](all []T, n int) ([]T, int) {
-	n = min(len(all), n)
-	return all[:n], len(all) - n
-}
-
 // notification identifies the verdict of an event about one device.
 type notification struct {
 	push.Key
