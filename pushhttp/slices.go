@@ -26,3 +26,17 @@ func countFunc[T any](items []T, f func(T) bool) (n int) {
 	}
 	return n
 }
+
+// movedToEnd returns a copy of items in which those for which f returns true
+// come last. Both groups keep their order.
+func movedToEnd[T any](items []T, f func(T) bool) []T {
+	var kept, moved []T
+	for _, item := range items {
+		if f(item) {
+			moved = append(moved, item)
+		} else {
+			kept = append(kept, item)
+		}
+	}
+	return append(kept, moved...)
+}
