@@ -365,45 +365,62 @@ func TestDisabledSecondTokenMissesQueuedMessage(t *testing.T) {
 	})
 }
 
-// Siskin has the same resource on all iPhones, so a session can belong to
-// either of two phones, and its queue notifies both.
-func TestDisabledSecondIPhoneMissesQueuedMessage(t *testing.T) {
-	onStage(t, push.Config{}, func(s *stage) {
-		for _, node := range []string{"first", "second"} {
-			s.raise(push.SessionClose{Session: onPhone},
-				push.SessionOpen{Session: onPhone, JID: juliet + "/iPhone"},
-				push.PushEnable{
-					Session: onPhone, Key: push.Key{Service: appServer, Node: node},
-					Wishes: &wishes.Wishes{Jingle: true},
-				},
-				push.HibernationStart{Session: onPhone})
-		}
-		s.replies.set("first", errLost)
-		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("refused", juliet)})
-		time.Sleep(time.Minute)
-		require.Equal(t, []string{"first"}, s.disabled(juliet))
+// enableSiskin lets Siskin log in, enable push for a node, and fall asleep.
+func (s *stage) enableSiskin(resource, node string) {
+	time.Sleep(time.Second)
+	s.raise(push.SessionClose{Session: onPhone},
+		push.SessionOpen{Session: onPhone, JID: juliet + "/" + resource},
+		push.PushEnable{
+			Session: onPhone, Key: push.Key{Service: appServer, Node: node},
+			Wishes: &wishes.Wishes{Jingle: true},
+		},
+		push.HibernationStart{Session: onPhone})
+}
 
-		s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("missed", juliet)})
-		time.Sleep(time.Minute)
-		missed := s.readTwins(userPage).Messages[0]
-		assert.Contains(t, missed.Story, "missed")
-		assert.Contains(t, missed.Devices, twinAnswer{"iPhone (first)", MarkOff})
-	})
+// Siskin has the same resource on all iPhones, so a session can belong to
+// either of two phones, and its queue notifies both. Later logins change the
+// phones' client IDs, but not what they have missed.
+func TestDisabledSecondIPhoneMissesQueuedMessage(t *testing.T) {
+	for name, later := range map[string]func(s *stage){
+		"both enable again": func(s *stage) {
+			s.enableSiskin("iPhone", "first")
+			s.enableSiskin("iPhone", "second")
+		},
+		"the first is renamed":  func(s *stage) { s.enableSiskin("old iPhone", "first") },
+		"the second is renamed": func(s *stage) { s.enableSiskin("new iPhone", "second") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onStage(t, push.Config{}, func(s *stage) {
+				s.enableSiskin("iPhone", "first")
+				s.enableSiskin("iPhone", "second")
+				s.replies.set("first", errLost)
+				s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("refused", juliet)})
+				time.Sleep(time.Minute)
+				require.Equal(t, []string{"first"}, s.disabled(juliet))
+
+				s.raise(push.StanzaQueued{Session: onPhone, Stanza: chat("missed", juliet)})
+				time.Sleep(time.Minute)
+				before := s.readTwins(userPage)
+				missed := before.Messages[0]
+				assert.Contains(t, missed.Story, "missed")
+				assert.Contains(t, missed.Devices, twinAnswer{"iPhone (first)", MarkOff})
+
+				s.replies.set("first", nil)
+				later(s)
+				time.Sleep(time.Minute)
+				after := s.readTwins(userPage)
+				assert.Equal(t, before.troubles(), after.troubles())
+			})
+		})
+	}
 }
 
 // Siskin on an iPad has another resource, so the queue of an iPhone would not
 // have notified it.
 func TestDisabledIPadMissesNothingInQueueOfIPhone(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {
-		for _, name := range []string{"iPad", "iPhone"} {
-			s.raise(push.SessionClose{Session: onPhone},
-				push.SessionOpen{Session: onPhone, JID: juliet + "/" + name},
-				push.PushEnable{
-					Session: onPhone, Key: push.Key{Service: appServer, Node: name},
-					Wishes: &wishes.Wishes{Jingle: true},
-				},
-				push.HibernationStart{Session: onPhone})
-		}
+		s.enableSiskin("iPad", "iPad")
+		s.enableSiskin("iPhone", "iPhone")
 		s.replies.set("iPad", errLost)
 		s.write()
 		require.Equal(t, []string{"iPad"}, s.disabled(juliet))
@@ -414,6 +431,12 @@ func TestDisabledIPadMissesNothingInQueueOfIPhone(t *testing.T) {
 		after := s.readTwins(userPage)
 		assert.Contains(t, after.Messages[0].Story, "queued")
 		assert.Equal(t, before.troubles(), after.troubles())
+
+		var hidden twinPage
+		hiding := s.with(Config{History: s.History, Pseudonyms: true})
+		address := hiding.get(userPage).Header().Get("Location")
+		hiding.data(strings.TrimLeft(address, "./"), &hidden)
+		assert.False(t, hidden.Messages[0].Trouble, "with pseudonyms")
 	})
 }
 
