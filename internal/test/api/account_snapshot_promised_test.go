@@ -22,7 +22,7 @@ import (
 func TestPromisedCommitOpensLargeTags(t *testing.T) {
 	testenv.Long(t)
 	testenv.Slow(t)
-	stored, err := os.ReadFile("testdata/accounts-f795986a/juliet.bin")
+	stored, err := os.ReadFile("testdata/accounts-24823268/juliet.bin")
 	require.NoError(t, err)
 
 	const headerSize = 5

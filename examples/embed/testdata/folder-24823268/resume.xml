@@ -1,0 +1,1 @@
+<resume xmlns="urn:xmpp:sm:3" previd="ED53HUMBOUMT7BSTEE5MLJBRWX" h="7"/>
