@@ -284,3 +284,24 @@ func TestEqualMessageAfterLogin(t *testing.T) {
 		}
 	})
 }
+
+// The app logs in anew before the server passes on its old session's queue. It
+// rings only if it does not acknowledge that queue.
+func TestQueueGoesToNewSession(t *testing.T) {
+	for h, want := range [][]string{{"phone"}, nil} {
+		inWorld(t, push.Config{}, func(w *world) {
+			old := w.phone("phone")
+			m := alertOfBot("Door open")
+			w.Message(juliet, "", m)
+			old.ToClient(m)
+			time.Sleep(10 * time.Second)
+			next := w.login("phone")
+			old.Close()
+			next.ToClient(withChild(m, serverDelay))
+			next.FromClient(ack(uint32(h)))
+			time.Sleep(time.Minute)
+			w.want(want...)
+			next.Close()
+		})
+	}
+}
