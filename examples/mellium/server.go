@@ -6,6 +6,7 @@ import (
 	"crypto/subtle"
 	"crypto/tls"
 	"encoding/xml"
+	"errors"
 	"log"
 	"net"
 	"sync"
@@ -106,13 +107,17 @@ func (s *server) isPassword(name string, password []byte) bool {
 	return ok && subtle.ConstantTimeCompare(password, []byte(want)) == 1
 }
 
-// accept serves the clients that connect to listener.
+// accept serves the clients that connect to listener, until that is closed.
 func (s *server) accept(listener net.Listener) {
 	for {
 		conn, err := listener.Accept()
-		if err != nil {
-			s.fail(err)
+		if errors.Is(err, net.ErrClosed) {
 			return
+		}
+		if err != nil { // for example, the process has too many open files
+			log.Print(err)
+			time.Sleep(time.Second)
+			continue
 		}
 		go func() {
 			if err := s.serve(conn); err != nil {
@@ -158,8 +163,9 @@ func (s *server) serve(conn net.Conn) error {
 // These limits are in bytes. The component's stream needs none, because the
 // other server limits the stanzas that it passes on.
 const (
-	// maxLogin limits all that a client sends until it has logged in.
-	maxLogin = 64 << 10
+	// maxLogin limits all that a client sends until it has logged in, including
+	// the handshake of TLS. Reading nested tags takes 45 times their size.
+	maxLogin = 8 << 10
 	// maxElement limits each element of a client after the login. A stanza that
 	// mellium.Read accepts can have 16 MiB when it is written, and a client can
 	// return it in an error (RFC 6120 §8.3.1). With a lower limit, the stanza's
@@ -179,7 +185,7 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 	if c.left <= 0 {
 		return 0, stream.PolicyViolation
 	}
-	n, err := c.Conn.Read(p)
+	n, err := c.Conn.Read(p[:min(len(p), c.left)])
 	c.left -= n
 	return n, err
 }
