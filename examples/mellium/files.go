@@ -3,9 +3,11 @@ package main
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -24,6 +26,9 @@ func readAccounts(file string) (map[string]string, error) {
 	passwords := make(map[string]string)
 	for i, line := range strings.Split(text, "\n") {
 		line = strings.TrimSpace(line)
+		if err := checkLine(line); err != nil {
+			return nil, fmt.Errorf("line %d of %s: %w", i+1, file, err)
+		}
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
@@ -39,6 +44,26 @@ func readAccounts(file string) (map[string]string, error) {
 	}
 	return passwords, nil
 }
+
+// checkLine returns an error for a line of accounts that would give somebody
+// another password than its writer has meant.
+func checkLine(line string) error {
+	_, password, _ := strings.Cut(line, ":")
+	switch {
+	case strings.HasPrefix(line, "#") && !strings.Contains(line, "\r"): // only a comment
+		return nil
+	case strings.ContainsAny(line, "\x00\uFFFD"): // U+FFFD matches invalid UTF-8 too
+		return errors.New("the encoding is unknown; save the file as UTF-8")
+	case strings.Contains(line, "\r"):
+		return errors.New("a CR has no LF; save the file with the line ends LF or CRLF")
+	case commentSign.MatchString(strings.TrimSpace(password)):
+		return errors.New(`the password has a space and "#"; give a comment its own line`)
+	}
+	return nil
+}
+
+// commentSign matches a # that seems to begin a comment.
+var commentSign = regexp.MustCompile(`[\s\p{Z}]#`)
 
 // loadCertificate is like tls.LoadX509KeyPair, but reads with readText.
 func loadCertificate(certFile, keyFile string) (tls.Certificate, error) {

@@ -53,6 +53,31 @@ func TestAccountsFile(t *testing.T) {
 	}
 }
 
+// With another password than the one that was meant, no app could log in.
+func TestAccountsFileIsNotMisread(t *testing.T) {
+	for text, want := range map[string]string{
+		"a:b\nromeo:s3cret\xfc\r\n":           "line 2.*UTF-8",
+		"a:b\nromeo:s3cret\uFFFD":             "line 2.*UTF-8",
+		"a\x00:\x00b\x00\r\x00\n\x00":         "line 1.*UTF-8",
+		"a:b\nromeo:s3cret\rnurse:s3cret\r":   "line 2.*CR",
+		"a:b\n# a note\rromeo:s3cret":         "line 2.*CR",
+		"a:b\nromeo:s3cret # his phone":       "line 2.*comment",
+		"a:b\nromeo:s3cret\t#his phone":       "line 2.*comment",
+		"a:b\nromeo:s3cret\u00a0# his phone":  "line 2.*comment",
+		"a:b\nromeo s3cret:s3cret":            "line 2",
+		"\xff\xfea\x00:\x00b\x00\r\x00\n\x00": "line 1.*UTF-8",
+	} {
+		_, err := readAccounts(written(t, text))
+		require.Error(t, err, "%q", text)
+		assert.Regexp(t, want, err.Error())
+		assert.NotContains(t, err.Error(), "s3cret")
+	}
+
+	passwords, err := readAccounts(written(t, "# f\xfcr: all # of us\njuliet:no.#1: ü\r\nromeo: #c\r"))
+	require.NoError(t, err)
+	assert.Equal(t, map[string]string{"juliet": "no.#1: ü", "romeo": "#c"}, passwords)
+}
+
 // issued is a certificate with its key.
 type issued struct {
 	template  *x509.Certificate

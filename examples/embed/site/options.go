@@ -10,8 +10,8 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
-	"unicode/utf8"
 
 	"mellium.im/xmpp/jid"
 )
@@ -106,12 +106,12 @@ func (o *Options) readAccounts(domain jid.JID) error {
 	if err != nil {
 		return err
 	}
-	if !utf8.Valid(text) {
-		return fmt.Errorf("save %s in the encoding UTF-8", file)
-	}
 	o.Users = make(map[string]string)
 	for i, line := range strings.Split(strings.TrimPrefix(string(text), "\uFEFF"), "\n") {
 		line = strings.TrimSpace(line)
+		if err := checkLine(line); err != nil {
+			return fmt.Errorf("line %d of %s: %w", i+1, file, err)
+		}
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
@@ -127,6 +127,26 @@ func (o *Options) readAccounts(domain jid.JID) error {
 	}
 	return nil
 }
+
+// checkLine returns an error for a line of accounts that would give somebody
+// another password than its writer has meant.
+func checkLine(line string) error {
+	_, password, _ := strings.Cut(line, ":")
+	switch {
+	case strings.HasPrefix(line, "#") && !strings.Contains(line, "\r"): // only a comment
+		return nil
+	case strings.ContainsAny(line, "\x00\uFFFD"): // U+FFFD matches invalid UTF-8 too
+		return errors.New("the encoding is unknown; save the file as UTF-8")
+	case strings.Contains(line, "\r"):
+		return errors.New("a CR has no LF; save the file with the line ends LF or CRLF")
+	case commentSign.MatchString(strings.TrimSpace(password)):
+		return errors.New(`the password has a space and "#"; give a comment its own line`)
+	}
+	return nil
+}
+
+// commentSign matches a # that seems to begin a comment.
+var commentSign = regexp.MustCompile(`[\s\p{Z}]#`)
 
 // IsPublic reports whether the server has a real domain and its certificate.
 func (o Options) IsPublic() bool { return o.Users != nil }

@@ -204,18 +204,34 @@ func TestFileOfAccounts(t *testing.T) {
 	}
 }
 
-// No app could log in with such a password. The database would also alter it,
-// so that each start would sign the account out.
-func TestFileOfAccountsInOtherEncoding(t *testing.T) {
-	for name, text := range map[string]string{
-		"Windows-1252": "romeo:sch\xf6n\r\n",
-		"UTF-16":       "\xff\xfea\x00:\x00b\x00",
+// With another password than the one that was meant, no app could log in,
+// and the start would sign the account out.
+func TestFileOfAccountsIsNotMisread(t *testing.T) {
+	o := newOperator(t)
+	for text, want := range map[string]string{
+		"a:b\nromeo:s3cret\xfc\r\n":           "line 2.*UTF-8",
+		"a:b\nromeo:s3cret\uFFFD":             "line 2.*UTF-8",
+		"a\x00:\x00b\x00\r\x00\n\x00":         "line 1.*UTF-8",
+		"a:b\nromeo:s3cret\rnurse:s3cret\r":   "line 2.*CR",
+		"a:b\n# a note\rromeo:s3cret":         "line 2.*CR",
+		"a:b\nromeo:s3cret # his phone":       "line 2.*comment",
+		"a:b\nromeo:s3cret\t#his phone":       "line 2.*comment",
+		"a:b\nromeo:s3cret\u00a0# his phone":  "line 2.*comment",
+		"a:b\nromeo s3cret:s3cret":            "line 2",
+		"\xff\xfea\x00:\x00b\x00\r\x00\n\x00": "line 1.*UTF-8",
 	} {
-		o := newOperator(t)
 		o.write("accounts", text)
 		_, err := o.start()
-		assert.ErrorContains(t, err, "UTF-8", name)
+		require.Error(t, err, "%q", text)
+		assert.Regexp(t, want, err.Error())
+		assert.NotContains(t, err.Error(), "s3cret")
 	}
+
+	o.write("accounts", "# f\xfcr: all # of us\njuliet:no.#1: ü\r\nromeo: #c\r")
+	options, err := o.start()
+	require.NoError(t, err)
+	want := map[string]string{"juliet@" + ownDomain: "no.#1: ü", "romeo@" + ownDomain: "#c"}
+	assert.Equal(t, want, options.Users)
 }
 
 // A server without accounts would sign everybody out.
