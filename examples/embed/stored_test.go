@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/xmpp-push/push/examples/embed/xmpp"
 	"github.com/xmpp-push/push/internal/test/peer"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	tree "github.com/xmpp-push/push/internal/wire/element"
@@ -89,8 +90,9 @@ func checkFolder(t *testing.T, sample string) {
 		const start = `<stream:stream xmlns="jabber:client" ` +
 			`xmlns:stream="http://etherx.jabber.org/streams">`
 		password := base64.StdEncoding.EncodeToString([]byte("\x00juliet\x00secret"))
+		ack := fmt.Sprintf(`<a xmlns="urn:xmpp:sm:3" h="%d"/>`, *xmpp.Parse(resume).H+3)
 		conn := s.dial()
-		go fmt.Fprint(conn, start, "<auth>", password, "</auth>", start, string(resume),
+		go fmt.Fprint(conn, start, "<auth>", password, "</auth>", start, string(resume), ack,
 			"</stream:stream>")
 		stream, err := io.ReadAll(conn)
 		require.NoError(t, err)
@@ -99,6 +101,10 @@ func checkFolder(t *testing.T, sample string) {
 
 		s.restart()
 		phone := s.phone()
+		s.write(phone, `<presence/>`)
+		isRequest := func(e *tree.Element) bool { return e.Get("type") == "subscribe" }
+		assert.NotNil(t, s.next(phone, isRequest))
+		assert.Nil(t, s.next(phone, has("body")), "the phone has acknowledged its queue")
 		for owner, want := range map[string][]string{
 			juliet: {"één", "two", "three", "four"},
 			room:   {"Hi all", "Hi all"},
@@ -111,8 +117,5 @@ func checkFolder(t *testing.T, sample string) {
 			}
 			assert.Equal(t, want, got)
 		}
-		s.write(phone, `<presence/>`)
-		isRequest := func(e *tree.Element) bool { return e.Get("type") == "subscribe" }
-		assert.NotNil(t, s.next(phone, isRequest))
 	})
 }

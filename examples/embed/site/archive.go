@@ -1,8 +1,8 @@
 package site
 
 import (
-	"bytes"
 	"cmp"
+	"encoding/json/v2"
 	"log"
 	"slices"
 	"time"
@@ -32,7 +32,7 @@ func row(owner string, m xmpp.Archived, waits bool) []any {
 }
 
 // Archive adds a message to the archive of an account or a room. The message
-// must contain id, which must be so random that no other stanza does by chance.
+// must have id in its last <stanza-id/>. No sender may be able to guess id.
 func (d *Database) Archive(owner, id string, message []byte) error {
 	m := xmpp.Archived{ID: id, Time: time.Now(), Message: message}
 	columns := row(owner, m, true)
@@ -43,8 +43,8 @@ func (d *Database) Archive(owner, id string, message []byte) error {
 // Waiting returns the oldest messages that wait for a client of an account.
 // It leaves out those that are among the queued stanzas.
 func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, err error) {
-	page, err := d.find(`owner = ? AND waits AND NOT instr(?, id) ORDER BY number LIMIT ?`,
-		account, string(bytes.Join(queued, nil)), maxWaiting)
+	page, err := d.find(`owner = ? AND waits AND id NOT IN `+inList+` ORDER BY number LIMIT ?`,
+		account, list(xmpp.ArchiveIDs(queued)), maxWaiting)
 	if err != nil {
 		return nil, err
 	}
@@ -58,10 +58,20 @@ func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, 
 // account has received. That includes the results of a query. If Confirm fails,
 // the next login only gets these messages again.
 func (d *Database) Confirm(account string, received [][]byte) {
-	const update = `UPDATE archive SET waits = false WHERE owner = ? AND waits AND instr(?, id)`
-	if _, err := d.db.Exec(update, account, string(bytes.Join(received, nil))); err != nil {
+	// The plus sign keeps SQLite from going through all of the owner's rows.
+	const update = `UPDATE archive SET waits = false WHERE +owner = ? AND waits AND id IN ` + inList
+	if _, err := d.db.Exec(update, account, list(xmpp.ArchiveIDs(received))); err != nil {
 		log.Printf("%s can get a message twice: %v", account, err)
 	}
+}
+
+// inList is the SQL for an argument that list has made.
+const inList = `(SELECT value FROM json_each(?))`
+
+// list returns IDs as one argument of a statement.
+func list(ids []string) string {
+	text, _ := json.Marshal(ids) // XML is valid UTF-8; nil becomes [], and not null
+	return string(text)
 }
 
 // Query returns the stanzas that answer a query for the archive of iq.To. A

@@ -1,6 +1,7 @@
 package xmpp
 
 import (
+	"cmp"
 	"encoding/xml"
 	"fmt"
 	"html"
@@ -24,6 +25,32 @@ func (m Archived) Delayed() []byte {
 // delay returns the element that has the time of m (XEP-0203).
 func (m Archived) delay() string {
 	return `<delay xmlns="urn:xmpp:delay" stamp="` + m.Time.UTC().Format(time.RFC3339Nano) + `"/>`
+}
+
+// marks are the children that the server adds to a message. They follow those
+// of the sender, so each field has the last child of its name.
+type marks struct {
+	XMLName  xml.Name `xml:"message"`
+	StanzaID mark     `xml:"urn:xmpp:sid:0 stanza-id"`
+	Result   mark     `xml:"urn:xmpp:mam:2 result"`
+}
+
+type mark struct {
+	ID string `xml:"id,attr"`
+}
+
+// ArchiveIDs returns the IDs of the archived messages among stanzas, including
+// the results of queries. An unarchived message can add an ID of its sender's
+// choice.
+func ArchiveIDs(stanzas [][]byte) (ids []string) {
+	for _, stanza := range stanzas {
+		var m marks
+		_ = xml.Unmarshal(stanza, &m) // other stanzas have no marks
+		if id := cmp.Or(m.StanzaID.ID, m.Result.ID); id != "" {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 // A Query has the filters of XEP-0313 §4.1, and the paging of XEP-0059.
