@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -107,6 +108,8 @@ func TestArchiveHasFilters(t *testing.T) {
 		assert.Equal(t, "error", s.set(phone, juliet, `<prefs xmlns="urn:xmpp:mam:2"/>`))
 		assert.Equal(t, "error", s.set(phone, juliet,
 			`<query xmlns="urn:xmpp:mam:2">`+paging(`<max>-1</max>`)+`</query>`))
+		assert.Equal(t, "error", s.set(phone, juliet,
+			`<query xmlns="urn:xmpp:mam:2" queryid="`+strings.Repeat("a", 2000)+`"/>`))
 	})
 }
 

@@ -63,6 +63,7 @@ func TestWithoutStreamManagement(t *testing.T) {
 		}, 0},
 		"it logs out": {func(s *story, phone *peer.Client) {
 			s.romeoWrites("one")
+			require.True(s, s.receives(phone, "one"))
 			s.write(phone, `</stream:stream>`)
 		}, 0},
 		"it loses its connection": {func(s *story, phone *peer.Client) {

@@ -14,11 +14,15 @@ const (
 	pingTime  = 30 * time.Second // for the answer
 )
 
-// acknowledgeAll handles any element of the client, which shows that it has
-// received the stanzas so far.
-func (s *server) acknowledgeAll(x *session) {
-	s.db.Confirm(x.Account, x.Queue.Stanzas)
-	x.Queue.Stanzas = nil
+// acknowledgeUnmanaged takes any element e as a sign that the client has
+// received the stanzas so far. The unwritten ones stay in the queue, so that
+// its limits also hold for a client that reads slowly.
+func (s *server) acknowledgeUnmanaged(x *session, e xmpp.Element) {
+	n := max(len(x.Queue.Stanzas)-x.conn.Unwritten(), 0)
+	if e.XMLName.Local == "enable" { // the client will count only later stanzas
+		n = len(x.Queue.Stanzas)
+	}
+	s.db.Confirm(x.Account, x.Queue.Remove(n))
 }
 
 // pingSoon pings the client after a stanza, unless it already owes an answer.

@@ -13,8 +13,8 @@ import (
 // The archive (XEP-0313) is also the offline storage (XEP-0160): a received
 // message waits there until a client has confirmed it.
 
-// These limit the messages that a client gets at once. Their sum must be well
-// below the length of an xmpp.Queue.
+// These limit the messages that a client gets at once, as does
+// xmpp.MaxPageBytes. Their sum must be well below the length of an xmpp.Queue.
 const (
 	maxPage    = 100 // for a query
 	maxWaiting = 500 // for a login; the others come with a query or a later login
@@ -43,8 +43,8 @@ func (d *Database) Archive(owner, id string, message []byte) error {
 // Waiting returns the oldest messages that wait for a client of an account.
 // It leaves out those that are among the queued stanzas.
 func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, err error) {
-	page, err := d.find(`owner = ? AND waits AND id NOT IN `+inList+` ORDER BY number LIMIT ?`,
-		account, list(xmpp.ArchiveIDs(queued)), maxWaiting)
+	const where = `owner = ? AND waits AND id NOT IN ` + inList + ` ORDER BY number`
+	page, _, err := d.find(maxWaiting, where, account, list(xmpp.ArchiveIDs(queued)))
 	if err != nil {
 		return nil, err
 	}
@@ -91,39 +91,44 @@ func (d *Database) Query(iq xmpp.Element) (stanzas [][]byte, err error) {
 	if q.Before != nil {
 		order = "DESC"
 	}
-	page, err := d.find(`owner = ? AND ? IN ('', contact)
+	page, isComplete, err := d.find(size, `owner = ? AND ? IN ('', contact)
 		AND time >= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
 		AND time <= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
 		AND number > coalesce((SELECT number FROM archive WHERE id = ?), 0)
 		AND number < coalesce((SELECT number FROM archive WHERE id = ?), 1e18)
-		ORDER BY number `+order+` LIMIT ?`,
-		iq.To, xmpp.Bare(form["with"]), form["start"], form["end"], q.After, q.Before, size+1)
+		ORDER BY number `+order,
+		iq.To, xmpp.Bare(form["with"]), form["start"], form["end"], q.After, q.Before)
 	if err != nil {
 		return nil, err
 	}
-	isComplete := len(page) <= size
-	page = page[:min(len(page), size)]
 	if q.Before != nil {
 		slices.Reverse(page)
 	}
 	return iq.Page(q, page, isComplete), nil
 }
 
-// find returns the messages that match an SQL condition.
-func (d *Database) find(where string, args ...any) (found []xmpp.Archived, err error) {
+// find returns the first n messages that match an SQL condition, or fewer if
+// they are large. It reports whether these are all.
+func (d *Database) find(n int, where string, args ...any) ([]xmpp.Archived, bool, error) {
 	rows, err := d.db.Query(`SELECT id, time, message FROM archive WHERE `+where, args...)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	defer rows.Close()
+	var found []xmpp.Archived
+	size := 0
 	for rows.Next() {
+		if len(found) == n || size >= xmpp.MaxPageBytes {
+			return found, false, nil
+		}
 		var m xmpp.Archived
 		var milliseconds int64
 		if err := rows.Scan(&m.ID, &milliseconds, &m.Message); err != nil {
-			return nil, err
+			return nil, false, err
 		}
 		m.Time = time.UnixMilli(milliseconds)
 		found = append(found, m)
+		size += len(m.Message)
 	}
-	return found, rows.Err()
+	return found, true, rows.Err()
 }

@@ -1,10 +1,12 @@
 package xmpp
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/xml"
 	"fmt"
 	"html"
+	"slices"
 	"time"
 )
 
@@ -17,9 +19,8 @@ type Archived struct {
 
 // Delayed returns the message with its time, for a late delivery.
 func (m Archived) Delayed() []byte {
-	e := Parse(m.Message)
-	e.Inner += m.delay()
-	return e.XML()
+	const end = "</message>"
+	return slices.Concat(bytes.TrimSuffix(m.Message, []byte(end)), []byte(m.delay()+end))
 }
 
 // delay returns the element that has the time of m (XEP-0203).
@@ -66,10 +67,13 @@ type Query struct {
 	Before *string `xml:"set>before"` // an empty one asks for the last page
 }
 
-// Query returns the query in the IQ e, and reports whether there is one.
+// maxQueryID limits the ID of a query, which each result repeats.
+const maxQueryID = 1024
+
+// Query returns the query in the IQ e, and reports whether it is valid.
 func (e Element) Query() (q Query, ok bool) {
 	err := xml.Unmarshal([]byte(e.Inner), &q)
-	return q, err == nil && e.Type == "set"
+	return q, err == nil && e.Type == "set" && len(q.ID) <= maxQueryID
 }
 
 // Page returns the stanzas that answer the IQ e, whose query is q. isComplete

@@ -1,9 +1,23 @@
 package xmpp
 
+import "slices"
+
+// MaxPageBytes ends a series of stanzas that a client gets at once. A Queue must
+// have room for several, because a client can ask before it acknowledges.
+const MaxPageBytes = 2 << 20
+
 // A Queue has the stanzas that a client has not acknowledged (XEP-0198 §4).
 type Queue struct {
 	Acked   uint32   // the number of stanzas that the client has acknowledged
 	Stanzas [][]byte // the stanzas after those
+}
+
+// Size returns the number of bytes in the stanzas.
+func (q *Queue) Size() (size int) {
+	for _, stanza := range q.Stanzas {
+		size += len(stanza)
+	}
+	return size
 }
 
 // Acknowledge removes and returns the stanzas that an <a/> or a <resume/>
@@ -12,8 +26,14 @@ func (q *Queue) Acknowledge(e Element) (received [][]byte, isValid bool) {
 	if e.H == nil || *e.H-q.Acked > uint32(len(q.Stanzas)) {
 		return nil, false
 	}
-	received = q.Stanzas[:*e.H-q.Acked]
-	q.Stanzas = q.Stanzas[len(received):]
-	q.Acked = *e.H
-	return received, true
+	return q.Remove(int(*e.H - q.Acked)), true
+}
+
+// Remove removes and returns the first n stanzas, which then count as
+// acknowledged.
+func (q *Queue) Remove(n int) [][]byte {
+	removed := slices.Clone(q.Stanzas[:n])
+	q.Stanzas = slices.Delete(q.Stanzas, 0, n) // this lets go of their memory
+	q.Acked += uint32(n)
+	return removed
 }
