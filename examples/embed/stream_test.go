@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -128,5 +129,56 @@ func TestLossWithinStanzaKeepsSession(t *testing.T) {
 			phone, err = phone.Resume(s.dial())
 			require.NoError(t, err, "%q", stanza[:n])
 		}
+	})
+}
+
+// Borogove and Conversations show a message without a <delay/> with the time of
+// its arrival.
+func TestResentMessagesHaveTheirTimes(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		want := make(map[string]string) // the stamps, by text
+		after := func(text string) {
+			synctest.Wait()
+			want[text] = time.Now().UTC().Format(time.RFC3339Nano)
+			time.Sleep(10 * time.Second)
+		}
+		s.phone().Close()
+		s.romeoWrites("waiting")
+		after("waiting")
+		phone, nurse := s.phone(), s.connect("nurse", "laptop")
+		s.write(phone, join)
+		s.romeoWrites("live")
+		assert.Nil(t, s.next(phone, has("body")).Find("delay"))
+		synctest.Wait() // for its acknowledgement
+
+		phone.Abandon()
+		s.write(phone, `<presence/><iq type="set" id="q">`+query+`</iq>`)
+		s.romeoWrites("unnoticed")
+		after("unnoticed")
+		phone.Drop()
+		s.write(nurse, `<message to="`+juliet+`"><body>unarchived</body>`+
+			`<no-store xmlns="urn:xmpp:hints"/></message>`)
+		after("unarchived")
+		s.write(nurse, join+line+`<iq type="set" id="3" to="`+phone.JID+`">`+command+`</iq>`)
+		after("Hi all")
+		s.rings()
+		s.restart()
+		s.restart()
+		phone, err := phone.Resume(s.dial())
+		require.NoError(t, err)
+
+		assert.Nil(t, s.next(phone, has("command")).Find("delay"), "an IQ has only one child")
+		for range 2 {
+			result := s.next(phone, has("forwarded"))
+			assert.Equal(t, 1, strings.Count(result.String(), "<delay"), "%v", result)
+		}
+		got := make(map[string]string)
+		for e := s.next(phone, has("body")); e != nil; e = s.next(phone, has("body")) {
+			require.Equal(t, 1, strings.Count(e.String(), "<delay"), "%v", e)
+			assert.Equal(t, domain, e.Find("delay").Get("from"), "the room would mark history")
+			got[peer.BodyOf(e)] = e.Find("delay").Get("stamp")
+		}
+		assert.Equal(t, want, got)
+		assert.Zero(t, s.rings())
 	})
 }

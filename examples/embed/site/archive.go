@@ -49,7 +49,7 @@ func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, 
 		return nil, err
 	}
 	for _, m := range page {
-		messages = append(messages, m.Delayed())
+		messages = append(messages, m.Delayed(xmpp.Domain(account)))
 	}
 	return messages, nil
 }

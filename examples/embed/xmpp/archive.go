@@ -1,12 +1,9 @@
 package xmpp
 
 import (
-	"bytes"
-	"cmp"
 	"encoding/xml"
 	"fmt"
 	"html"
-	"slices"
 	"time"
 )
 
@@ -17,42 +14,8 @@ type Archived struct {
 	Message []byte
 }
 
-// Delayed returns the message with its time, for a late delivery.
-func (m Archived) Delayed() []byte {
-	const end = "</message>"
-	return slices.Concat(bytes.TrimSuffix(m.Message, []byte(end)), []byte(m.delay()+end))
-}
-
-// delay returns the element that has the time of m (XEP-0203).
-func (m Archived) delay() string {
-	return `<delay xmlns="urn:xmpp:delay" stamp="` + m.Time.UTC().Format(time.RFC3339Nano) + `"/>`
-}
-
-// marks are the children that the server adds to a message. They follow those
-// of the sender, so each field has the last child of its name.
-type marks struct {
-	XMLName  xml.Name `xml:"message"`
-	StanzaID mark     `xml:"urn:xmpp:sid:0 stanza-id"`
-	Result   mark     `xml:"urn:xmpp:mam:2 result"`
-}
-
-type mark struct {
-	ID string `xml:"id,attr"`
-}
-
-// ArchiveIDs returns the IDs of the archived messages among stanzas, including
-// the results of queries. An unarchived message can add an ID of its sender's
-// choice.
-func ArchiveIDs(stanzas [][]byte) (ids []string) {
-	for _, stanza := range stanzas {
-		var m marks
-		_ = xml.Unmarshal(stanza, &m) // other stanzas have no marks
-		if id := cmp.Or(m.StanzaID.ID, m.Result.ID); id != "" {
-			ids = append(ids, id)
-		}
-	}
-	return ids
-}
+// Delayed returns the message with its time, for a late delivery by a domain.
+func (m Archived) Delayed(domain string) []byte { return withDelay(m.Message, domain, m.Time) }
 
 // A Query has the filters of XEP-0313 §4.1, and the paging of XEP-0059.
 type Query struct {
@@ -83,7 +46,8 @@ func (e Element) Page(q Query, page []Archived, isComplete bool) (stanzas [][]by
 	for _, m := range page {
 		const format = `<result xmlns="urn:xmpp:mam:2" queryid="%s" id="%s">` +
 			`<forwarded xmlns="urn:xmpp:forward:0">%s%s</forwarded></result>`
-		result := fmt.Sprintf(format, html.EscapeString(q.ID), m.ID, m.delay(), m.Message)
+		stamp := delay(Domain(e.To), m.Time)
+		result := fmt.Sprintf(format, html.EscapeString(q.ID), m.ID, stamp, m.Message)
 		stanzas = append(stanzas, Stanza("message", "", e.To, e.From, result))
 		ids = fmt.Sprintf("<first>%s</first><last>%s</last>", page[0].ID, m.ID)
 	}

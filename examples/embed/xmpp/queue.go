@@ -1,6 +1,9 @@
 package xmpp
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // MaxPageBytes ends a series of stanzas that a client gets at once. A Queue must
 // have room for several, because a client can ask before it acknowledges.
@@ -10,6 +13,29 @@ const MaxPageBytes = 2 << 20
 type Queue struct {
 	Acked   uint32   // the number of stanzas that the client has acknowledged
 	Stanzas [][]byte // the stanzas after those
+	// Times says when a stanza was added, by the number of stanzas before it.
+	Times map[uint32]time.Time
+}
+
+// Add appends a stanza.
+func (q *Queue) Add(stanza []byte) {
+	if q.Times == nil {
+		q.Times = make(map[uint32]time.Time)
+	}
+	q.Times[q.Acked+uint32(len(q.Stanzas))] = time.Now()
+	q.Stanzas = append(q.Stanzas, stanza)
+}
+
+// Delayed returns the stanzas for a resumption at a domain. Each message gets
+// its time, or apps show it as if it had just come (XEP-0198 §8).
+func (q *Queue) Delayed(domain string) (stanzas [][]byte) {
+	for i, stanza := range q.Stanzas {
+		if added, ok := q.Times[q.Acked+uint32(i)]; ok && needsDelay(stanza, domain) {
+			stanza = withDelay(stanza, domain, added)
+		}
+		stanzas = append(stanzas, stanza)
+	}
+	return stanzas
 }
 
 // Size returns the number of bytes in the stanzas.
@@ -34,6 +60,9 @@ func (q *Queue) Acknowledge(e Element) (received [][]byte, isValid bool) {
 func (q *Queue) Remove(n int) [][]byte {
 	removed := slices.Clone(q.Stanzas[:n])
 	q.Stanzas = slices.Delete(q.Stanzas, 0, n) // this lets go of their memory
-	q.Acked += uint32(n)
+	for range n {
+		delete(q.Times, q.Acked)
+		q.Acked++
+	}
 	return removed
 }
