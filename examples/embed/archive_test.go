@@ -18,6 +18,7 @@ import (
 type page struct {
 	texts       []string
 	first, last string // IDs
+	count       string
 	isComplete  bool
 }
 
@@ -30,6 +31,7 @@ func (s *story) fetch(c *peer.Client, owner, conditions string) page {
 		texts:      s.texts(c, has("forwarded")),
 		first:      reply.Find("first").Text(),
 		last:       reply.Find("last").Text(),
+		count:      reply.Find("count").Text(),
 		isComplete: reply.Find("fin").Get("complete") == "true",
 	}
 }
@@ -110,6 +112,39 @@ func TestArchiveHasFilters(t *testing.T) {
 			`<query xmlns="urn:xmpp:mam:2">`+paging(`<max>-1</max>`)+`</query>`))
 		assert.Equal(t, "error", s.set(phone, juliet,
 			`<query xmlns="urn:xmpp:mam:2" queryid="`+strings.Repeat("a", 2000)+`"/>`))
+	})
+}
+
+// Monal discards an archived line that is neither to nor from its account, but
+// needs the recipient of her own message.
+func TestOnlyOwnArchiveNamesRecipients(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		s.write(phone, join+line+`<message to="romeo@example.net"><body>Hi</body></message>`)
+		assert.Equal(t, phone.JID, s.next(phone, has("body")).Get("to"), "the live line")
+		for owner, to := range map[string]string{room: "", juliet: "romeo@example.net"} {
+			require.Equal(t, "result", s.set(phone, owner, query))
+			message := s.next(phone, has("forwarded")).Find("forwarded").Find("message")
+			assert.Equal(t, owner, xmpp.Bare(message.Get("from")))
+			assert.Equal(t, to, message.Get("to"))
+		}
+	})
+}
+
+// Snikket for iOS names the room in the filter, asks for 150 lines, and stops
+// at a page without a count.
+func TestSnikketFetchesAllLines(t *testing.T) {
+	play(t, func(t *testing.T, s *story) {
+		phone, nurse := s.phone(), s.connect("nurse", "laptop")
+		s.write(phone, join+leave)
+		s.write(nurse, join+strings.Repeat(line, 120))
+		s.romeoWrites("in another archive")
+		with := filter("with", room)
+		first := s.fetch(phone, room, with+paging(`<max>150</max>`))
+		require.Equal(t, "120", first.count)
+		second := s.fetch(phone, room, with+paging(`<max>150</max><after>`+first.last+`</after>`))
+		assert.True(t, second.isComplete)
+		assert.Len(t, append(first.texts, second.texts...), 120)
 	})
 }
 

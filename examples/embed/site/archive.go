@@ -44,11 +44,11 @@ func (d *Database) Archive(owner, id string, message []byte) error {
 // It leaves out those that are among the queued stanzas.
 func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, err error) {
 	const where = `owner = ? AND waits AND id NOT IN ` + inList + ` ORDER BY number`
-	page, _, err := d.find(maxWaiting, where, account, list(xmpp.ArchiveIDs(queued)))
+	page, err := d.find(maxWaiting, where, account, list(xmpp.ArchiveIDs(queued)))
 	if err != nil {
 		return nil, err
 	}
-	for _, m := range page {
+	for _, m := range page.Messages {
 		messages = append(messages, m.Delayed(xmpp.Domain(account)))
 	}
 	return messages, nil
@@ -91,44 +91,53 @@ func (d *Database) Query(iq xmpp.Element) (stanzas [][]byte, err error) {
 	if q.Before != nil {
 		order = "DESC"
 	}
-	page, isComplete, err := d.find(size, `owner = ? AND ? IN ('', contact)
+	const filter = `owner = ? AND ? IN ('', contact)
 		AND time >= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
-		AND time <= coalesce(round(unixepoch(?, 'subsec') * 1000), time)
+		AND time <= coalesce(round(unixepoch(?, 'subsec') * 1000), time)`
+	args := []any{iq.To, xmpp.Bare(form["with"]), form["start"], form["end"]}
+	page, err := d.find(size, filter+`
 		AND number > coalesce((SELECT number FROM archive WHERE id = ?), 0)
 		AND number < coalesce((SELECT number FROM archive WHERE id = ?), 1e18)
-		ORDER BY number `+order,
-		iq.To, xmpp.Bare(form["with"]), form["start"], form["end"], q.After, q.Before)
+		ORDER BY number `+order, append(args, q.After, q.Before)...)
 	if err != nil {
 		return nil, err
 	}
-	if q.Before != nil {
-		slices.Reverse(page)
+	// Snikket for iOS asks for a further page only after a count. Counting
+	// reads the whole archive, so the last page does without.
+	if !page.IsComplete {
+		count := d.db.QueryRow(`SELECT count(*) FROM archive WHERE `+filter, args...)
+		if err := count.Scan(&page.Count); err != nil {
+			return nil, err
+		}
 	}
-	return iq.Page(q, page, isComplete), nil
+	if q.Before != nil {
+		slices.Reverse(page.Messages)
+	}
+	return iq.Page(q, page), nil
 }
 
 // find returns the first n messages that match an SQL condition, or fewer if
-// they are large. It reports whether these are all.
-func (d *Database) find(n int, where string, args ...any) ([]xmpp.Archived, bool, error) {
+// they are large.
+func (d *Database) find(n int, where string, args ...any) (page xmpp.Page, err error) {
 	rows, err := d.db.Query(`SELECT id, time, message FROM archive WHERE `+where, args...)
 	if err != nil {
-		return nil, false, err
+		return xmpp.Page{}, err
 	}
 	defer rows.Close()
-	var found []xmpp.Archived
 	size := 0
 	for rows.Next() {
-		if len(found) == n || size >= xmpp.MaxPageBytes {
-			return found, false, nil
+		if len(page.Messages) == n || size >= xmpp.MaxPageBytes {
+			return page, nil
 		}
 		var m xmpp.Archived
 		var milliseconds int64
 		if err := rows.Scan(&m.ID, &milliseconds, &m.Message); err != nil {
-			return nil, false, err
+			return xmpp.Page{}, err
 		}
 		m.Time = time.UnixMilli(milliseconds)
-		found = append(found, m)
+		page.Messages = append(page.Messages, m)
 		size += len(m.Message)
 	}
-	return found, true, rows.Err()
+	page.IsComplete = true
+	return page, rows.Err()
 }

@@ -39,19 +39,34 @@ func (e Element) Query() (q Query, ok bool) {
 	return q, err == nil && e.Type == "set" && len(q.ID) <= maxQueryID
 }
 
-// Page returns the stanzas that answer the IQ e, whose query is q. isComplete
-// says whether the page is the last one in the direction of q.
-func (e Element) Page(q Query, page []Archived, isComplete bool) (stanzas [][]byte) {
-	var ids string
-	for _, m := range page {
+// A Page is the part of an archive that answers a query.
+type Page struct {
+	Messages   []Archived
+	IsComplete bool // it is the last page in the direction of the query
+	Count      int  // the number of messages on all pages; zero if unknown
+}
+
+// Page returns the stanzas that answer the IQ e, whose query is q.
+func (e Element) Page(q Query, page Page) (stanzas [][]byte) {
+	isOfRoom := e.To != Bare(e.From)
+	var set string
+	for _, m := range page.Messages {
+		if isOfRoom { // Monal discards a line with a recipient (XEP-0313 §6.1.2)
+			line := Parse(m.Message)
+			line.To = ""
+			m.Message = line.XML()
+		}
 		const format = `<result xmlns="urn:xmpp:mam:2" queryid="%s" id="%s">` +
 			`<forwarded xmlns="urn:xmpp:forward:0">%s%s</forwarded></result>`
 		stamp := delay(Domain(e.To), m.Time)
 		result := fmt.Sprintf(format, html.EscapeString(q.ID), m.ID, stamp, m.Message)
 		stanzas = append(stanzas, Stanza("message", "", e.To, e.From, result))
-		ids = fmt.Sprintf("<first>%s</first><last>%s</last>", page[0].ID, m.ID)
+		set = fmt.Sprintf("<first>%s</first><last>%s</last>", page.Messages[0].ID, m.ID)
+	}
+	if page.Count > 0 {
+		set += fmt.Sprintf("<count>%d</count>", page.Count)
 	}
 	const format = `<fin xmlns="urn:xmpp:mam:2" complete="%t">` +
 		`<set xmlns="http://jabber.org/protocol/rsm">%s</set></fin>`
-	return append(stanzas, e.Result(fmt.Sprintf(format, isComplete, ids)))
+	return append(stanzas, e.Result(fmt.Sprintf(format, page.IsComplete, set)))
 }
