@@ -37,3 +37,48 @@ func TestBorogoveJoinsRoom(t *testing.T) {
 		assert.NotNil(t, s.get(phone, room+"/juliet", ping).Find("service-unavailable"))
 	})
 }
+
+// Fluux reads a bookmark before it writes one, and gives up after an error.
+// After a start, it joins the rooms in its bookmarks.
+func TestFluuxMutesRoom(t *testing.T) {
+	const mute = `<publish node="urn:xmpp:bookmarks:1"><item id="` + room + `">` +
+		`<conference xmlns="urn:xmpp:bookmarks:1" name="team" autojoin="true"><nick>juliet</nick>` +
+		`<extensions><notify xmlns="urn:xmpp:fluux:0">none</notify></extensions>` +
+		`</conference></item></publish>`
+	const retract = `<retract node="urn:xmpp:bookmarks:1" notify="true">` +
+		`<item id="` + room + `"/></retract>`
+	pubsub := func(action string) string {
+		return `<pubsub xmlns="http://jabber.org/protocol/pubsub">` + action + `</pubsub>`
+	}
+	read := func(item string) string {
+		return pubsub(`<items node="urn:xmpp:bookmarks:1">` + item + `</items>`)
+	}
+	readRoom := read(`<item id="` + room + `"/>`)
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		s.write(phone, join)
+		require.NotNil(t, s.get(phone, juliet, readRoom).Find("items"))
+		require.Equal(t, "result", s.set(phone, juliet, pubsub(mute)))
+		require.Equal(t, "result", s.set(phone, juliet, muteRomeo))
+		s.crash()
+		nurse := s.connect("nurse", "laptop")
+		s.write(nurse, join+line)
+		assert.Zero(t, s.rings())
+
+		phone = s.phone()
+		for _, request := range []string{read(""), readRoom} {
+			item := s.get(phone, juliet, request).Find("item")
+			assert.Equal(t, room, item.Get("id"))
+			assert.Equal(t, "true", item.Find("conference").Get("autojoin"))
+			assert.Equal(t, "none", item.Find("notify").Text())
+		}
+		assert.Nil(t, s.get(phone, juliet, read(`<item id="other@example.net"/>`)).Find("item"))
+		assert.Nil(t, s.get(nurse, juliet, read("")).Find("item"), "bookmarks are private")
+
+		require.Equal(t, "result", s.set(phone, juliet, pubsub(retract)))
+		assert.Nil(t, s.get(phone, juliet, read("")).Find("item"))
+		phone.Close()
+		s.write(nurse, line)
+		assert.Zero(t, s.rings(), "she is still a member, so the room stays muted")
+	})
+}
