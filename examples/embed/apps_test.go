@@ -82,3 +82,32 @@ func TestFluuxMutesRoom(t *testing.T) {
 		assert.Zero(t, s.rings(), "she is still a member, so the room stays muted")
 	})
 }
+
+// Siskin logs out in the background, and joins its rooms when it is opened.
+func TestSiskinKeepsAlertsOff(t *testing.T) {
+	const rejoin = `<presence to="` + room + `/juliet">` +
+		`<x xmlns="http://jabber.org/protocol/muc"/></presence>`
+	play(t, func(t *testing.T, s *story) {
+		phone := s.phone()
+		s.write(phone, rejoin)
+		require.True(t, s.setSwitch(phone, false))
+		phone.Close()
+		s.crash()
+		nurse := s.connect("nurse", "laptop")
+		s.write(nurse, join+line)
+
+		phone = s.phone()
+		s.write(phone, rejoin)
+		assert.Equal(t, []string{"Hi all"}, s.fetch(phone, room, "").texts, "she still reads it")
+		phone.Close()
+		s.write(nurse, line)
+		assert.Zero(t, s.rings())
+
+		phone = s.phone()
+		s.write(phone, rejoin)
+		assert.False(t, s.setSwitch(phone, true))
+		phone.Close()
+		s.write(nurse, line)
+		assert.Equal(t, 1, s.rings())
+	})
+}

@@ -80,7 +80,7 @@ func TestLeaveRoom(t *testing.T) {
 		play  func(s *story, phone *peer.Client)
 		rings int
 	}{
-		"as Siskin does": {func(s *story, phone *peer.Client) {
+		"as Snikket does": {func(s *story, phone *peer.Client) {
 			s.write(phone, leave)
 			s.setSwitch(phone, false)
 			phone.Close()
@@ -117,6 +117,12 @@ func TestLeaveRoom(t *testing.T) {
 			s.write(phone, unregister+`<presence to="`+room+`/juliet">`+
 				`<x xmlns="`+xmpp.NSRoom+`"/></presence>`)
 			phone.Drop()
+		}, 0},
+		"as Gajim does, and she joins again": {func(s *story, phone *peer.Client) {
+			s.write(phone, unregister+leave)
+			assert.Equal(s, "error", s.set(phone, room, query), "she has left")
+			s.write(phone, join)
+			phone.Close()
 		}, 1},
 		"only with a presence": {func(s *story, phone *peer.Client) {
 			s.write(phone, leave)
