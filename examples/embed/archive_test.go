@@ -111,7 +111,7 @@ func TestArchiveHasFilters(t *testing.T) {
 		assert.Equal(t, "error", s.set(phone, juliet,
 			`<query xmlns="urn:xmpp:mam:2">`+paging(`<max>-1</max>`)+`</query>`))
 		assert.Equal(t, "error", s.set(phone, juliet,
-			`<query xmlns="urn:xmpp:mam:2" queryid="`+strings.Repeat("a", 2000)+`"/>`))
+			`<query xmlns="urn:xmpp:mam:2" queryid="`+strings.Repeat("a", 5000)+`"/>`))
 	})
 }
 

@@ -496,6 +496,39 @@ func TestUndeliverableStanzas(t *testing.T) {
 	})
 }
 
+// The server's own limits admit these messages, but the library's do not.
+func TestUnreadableMessageIsRefused(t *testing.T) {
+	var attributes strings.Builder
+	for i := range 40 {
+		fmt.Fprintf(&attributes, ` a%d=""`, i)
+	}
+	crowded := `><body>Hi</body><x` + attributes.String() + `/></message>`
+	deep := `>` + strings.Repeat("<a>", 70) + strings.Repeat("</a>", 70) + `</message>`
+	long := strings.Repeat(`"`, 215_000) // escaping makes it five times as long
+	toJuliet := `<message to="` + juliet + `"`
+	play(t, func(t *testing.T, s *story) {
+		s.phone().Close()
+		nurse := s.connect("nurse", "laptop")
+		s.write(nurse, join)
+		for i, message := range []string{
+			toJuliet + crowded,
+			toJuliet + deep,
+			toJuliet + `><body>` + long + `</body></message>`,
+			toJuliet + ` id='` + long + `'/>`,
+			`<message type="groupchat" to="` + room + `"` + crowded,
+			`<message to="nurse@` + domain + `"` + crowded,
+		} {
+			s.write(nurse, message)
+			assert.True(t, s.next(nurse, has("policy-violation")) != nil, "message %d", i)
+		}
+		s.write(nurse, toJuliet+` type="error"`+deep)
+		assert.Nil(t, s.next(nurse, has("error")), "an error gets no error")
+		s.write(nurse, `<message to="@`+domain+`"><body>Hi</body></message>`)
+		assert.NotNil(t, s.next(nurse, has("jid-malformed")))
+		assert.Zero(t, s.rings())
+	})
+}
+
 func TestFeatures(t *testing.T) {
 	play(t, func(t *testing.T, s *story) {
 		phone := s.phone()

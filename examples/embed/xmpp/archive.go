@@ -30,13 +30,10 @@ type Query struct {
 	Before *string `xml:"set>before"` // an empty one asks for the last page
 }
 
-// maxQueryID limits the ID of a query, which each result repeats.
-const maxQueryID = 1024
-
 // Query returns the query in the IQ e, and reports whether it is valid.
 func (e Element) Query() (q Query, ok bool) {
 	err := xml.Unmarshal([]byte(e.Inner), &q)
-	return q, err == nil && e.Type == "set" && len(q.ID) <= maxQueryID
+	return q, err == nil && e.Type == "set" && len(q.ID) <= maxID
 }
 
 // A Page is the part of an archive that answers a query.
