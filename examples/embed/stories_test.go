@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"log"
 	"net"
 	"os"
 	"strings"
@@ -396,6 +397,21 @@ func TestOperatorChangesPassword(t *testing.T) {
 		_, err = logIn(s.dial(), "juliet", "new", "phone")
 		assert.NoError(t, err)
 	})
+}
+
+func TestLogSaysWhyAccountIsSignedOut(t *testing.T) {
+	var output double.Log
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&output)
+	play(t, func(t *testing.T, s *story) {
+		s.users = map[string]string{juliet: "xyzzy", "romeo@" + domain: "xyzzy"}
+		s.restart()
+		s.users = map[string]string{juliet: "plugh"}
+		s.restart()
+	})
+	assert.Regexp(t, `juliet@.*password`, output.String())
+	assert.Regexp(t, `romeo@.*line`, output.String())
+	assert.NotRegexp(t, `juliet@.*line|romeo@.*password|xyzzy|plugh`, output.String())
 }
 
 // The operator forgets Juliet for one start. A thief may know her first password.
