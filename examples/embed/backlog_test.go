@@ -105,9 +105,12 @@ func TestLargeBacklog(t *testing.T) {
 			phone := s.phone()
 			s.write(phone, `<presence/>`)
 			texts := s.texts(phone, has("body"))
+			phone.Close()
+			if len(texts) == 0 {
+				break
+			}
 			assert.Less(s, (len(texts)-1)*len(padding), xmpp.MaxPageBytes)
 			got = append(got, texts...)
-			phone.Close()
 		}
 		return got
 	}

@@ -33,8 +33,8 @@ func (x *session) pingSoon() {
 	}
 }
 
-// ping repeats, because a phone is silent while its connection seems to be
-// alive.
+// ping pings the client, and does so again after pingEvery, because a phone is
+// silent while its connection seems to be alive.
 func (s *server) ping(x *session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

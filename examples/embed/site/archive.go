@@ -43,7 +43,7 @@ func (d *Database) Archive(owner, id string, message []byte) error {
 // Waiting returns the oldest messages that wait for a client of an account.
 // It leaves out those that are among the queued stanzas.
 func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, err error) {
-	const where = `owner = ? AND waits AND id NOT IN ` + inList + ` ORDER BY number`
+	const where = `owner = ? AND waits AND id NOT IN ` + listed + ` ORDER BY number`
 	page, err := d.find(maxWaiting, where, account, list(xmpp.ArchiveIDs(queued)))
 	if err != nil {
 		return nil, err
@@ -59,18 +59,18 @@ func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, 
 // the next login only gets these messages again.
 func (d *Database) Confirm(account string, received [][]byte) {
 	// The plus sign keeps SQLite from going through all of the owner's rows.
-	const update = `UPDATE archive SET waits = false WHERE +owner = ? AND waits AND id IN ` + inList
+	const update = `UPDATE archive SET waits = false WHERE +owner = ? AND waits AND id IN ` + listed
 	if _, err := d.db.Exec(update, account, list(xmpp.ArchiveIDs(received))); err != nil {
 		log.Printf("%s can get a message twice: %v", account, err)
 	}
 }
 
-// inList is the SQL for an argument that list has made.
-const inList = `(SELECT value FROM json_each(?))`
+// listed is the SQL for an argument that list has made.
+const listed = `(SELECT value FROM json_each(?))`
 
 // list returns IDs as one argument of a statement.
 func list(ids []string) string {
-	text, _ := json.Marshal(ids) // XML is valid UTF-8; nil becomes [], and not null
+	text, _ := json.Marshal(ids) // each text from XML can be marshalled
 	return string(text)
 }
 

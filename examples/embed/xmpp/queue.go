@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// MaxPageBytes ends a series of stanzas that a client gets at once. A Queue must
-// have room for several, because a client can ask before it acknowledges.
+// MaxPageBytes limits the stanzas that a login or a query brings, except for
+// the last one. A Queue must have room for several such pages, because a client
+// can ask again before it acknowledges.
 const MaxPageBytes = 2 << 20
 
 // A Queue has the stanzas that a client has not acknowledged (XEP-0198 §4).
@@ -27,7 +28,7 @@ func (q *Queue) Add(stanza []byte) {
 }
 
 // Delayed returns the stanzas for a resumption at a domain. Each message gets
-// its time, or apps show it as if it had just come (XEP-0198 §8).
+// its time, or apps show it as if it had just come (XEP-0203).
 func (q *Queue) Delayed(domain string) (stanzas [][]byte) {
 	for i, stanza := range q.Stanzas {
 		if added, ok := q.Times[q.Acked+uint32(i)]; ok && needsDelay(stanza, domain) {
