@@ -329,7 +329,7 @@ func (n *Node) monitoredInfo(ctx context.Context, within time.Duration,
 		return info, err
 	}
 	var faults []string
-	for _, stream := range []string{n.names.stream, "KV_" + n.names.snaps, "KV_" + n.names.regs} {
+	for _, stream := range n.names.allStreams() {
 		answer := err
 		if stream != name {
 			_, answer = n.info(ctx, within, stream)
@@ -453,7 +453,7 @@ func (n *Node) appendAgain() bool {
 // server fails and a stream loses its majority. A server with an empty copy
 // does not count for that majority (runAsCandidate in server/raft.go).
 type copyMonitor struct {
-	started time.Time                  // the start of the Node
+	started time.Time                  // the start of the Node, or of a call of Ready
 	status  atomic.Pointer[copyStatus] // nil before the first check
 
 	// Only the method check uses the fields below. Its calls do not overlap.
@@ -570,8 +570,8 @@ func (m *copyMonitor) confirmCopies(was map[string]copyState, answer *jetstream.
 	for _, p := range answer.Replicas {
 		// The leader calls a replica current for ten seconds after its last
 		// answer (clusterInfo in server/jetstream_cluster.go). An answer from
-		// before the start of this node, or before the loss of the server, can
-		// be from a machine that was replaced.
+		// before m.started, or before the loss of the server, can be from a
+		// machine that was replaced.
 		recent := min(now.Sub(m.started), now.Sub(m.lost[p.Name]))
 		if p.Current && hasAnswered(p, recent) {
 			copies[p.Name] = copyState{trusted: true}

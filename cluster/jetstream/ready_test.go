@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 
 	"github.com/xmpp-push/push"
 	"github.com/xmpp-push/push/cluster/jetstream/internal/partition"
+	"github.com/xmpp-push/push/cluster/jetstream/internal/timing"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -29,6 +31,16 @@ func TestReady(t *testing.T) {
 	assert.Equal(t, n.cfg.Partitions, owned(n))
 	require.NoError(t, closeWithin(t, n, time.Minute))
 	assert.ErrorIs(t, n.Ready(), push.ErrClosed)
+}
+
+func TestNotReadyWithoutNATS(t *testing.T) {
+	testenv.Long(t)
+	t.Parallel()
+	srv := restrictedNATS(t, nil)
+	n := join(t, dial(t, srv), "a", acceptAll)
+	require.Eventually(t, func() bool { return n.Ready() == nil }, time.Minute, time.Millisecond)
+	srv.Shutdown()
+	assert.Error(t, n.Ready())
 }
 
 // TestRestartsWhenReady restarts three nodes with their NATS servers under
@@ -65,6 +77,42 @@ func TestRestartsWhenReady(t *testing.T) {
 		return strings.Contains(w, `"last_error":"`+ErrUndecided.Error())
 	}
 	assert.Empty(t, strings.Join(slices.DeleteFunc(f.takeWarnings(), isOfEnables), "\n"))
+}
+
+// TestNotReadyAfterQuickReplacement kills a machine, starts it at once with an
+// empty folder, and holds back its copy of the registrations.
+func TestNotReadyAfterQuickReplacement(t *testing.T) {
+	t.Parallel()
+	var ws wires
+	f := newFleet(t, 3, func(c *childConfig) { c.Listen = freeAddrs(1)[0] }, ws.link(t))
+	f.start()
+	f.owned()
+	f.register([]string{juliet})
+	for _, p := range f.procs {
+		p.awaitReady()
+	}
+	leader, group := f.registrationsLeader()
+	follower := (leader + 1) % 3
+	replaced := f.procs[follower]
+	replaced.kill()
+	killed := time.Now()
+	ws.holdBack(follower, &group)
+	replaced.cfg.Dir = t.TempDir()
+	var joining, asking sync.WaitGroup
+	joining.Go(replaced.start)
+	for _, p := range f.procs {
+		asking.Go(func() {
+			for time.Since(killed) < timing.CopyLate && assert.NotEmpty(t, p.whyNotReady()) {
+				time.Sleep(50 * time.Millisecond)
+			}
+		})
+	}
+	asking.Wait()
+	ws.holdBack(follower, nil)
+	joining.Wait()
+	for _, p := range f.procs {
+		p.awaitReady()
+	}
 }
 
 // takeWarnings returns the warnings and errors since its last call. It omits
