@@ -14,11 +14,16 @@ import (
 
 // entries returns the entries for the given lines, in the same order.
 func (a *accountInfo) entries(lines []line) []entry {
+	problems := make(map[uint64]bool) // by line.seq
+	for p := range a.findings {
+		problems[p.line.seq] = true
+	}
 	results := make(map[notification]*delivery)
 	for _, m := range a.messages {
 		for _, f := range m.deliveries {
 			if f.notify != nil {
 				results[notification{f.key, f.notify.number}] = f
+				problems[f.notify.seq] = problems[f.notify.seq] || f.isProblem(a.now)
 			}
 		}
 	}
@@ -41,6 +46,7 @@ func (a *accountInfo) entries(lines []line) []entry {
 			// The effects of an event are part of the event's entry.
 			if last := len(all) - 1; last >= 0 && l.number != 0 && all[last].Number == l.number {
 				all[last].Notes = append(all[last].Notes, e.Notes...)
+				all[last].hasProblem = all[last].hasProblem || problems[l.seq]
 				continue
 			}
 		default:
@@ -49,6 +55,7 @@ func (a *accountInfo) entries(lines []line) []entry {
 		e.ID = "e" + strconv.FormatUint(l.seq, 10)
 		e.Seq = l.seq
 		e.At = l.at()
+		e.hasProblem = problems[l.seq]
 		all = append(all, e)
 	}
 	return all
@@ -75,7 +82,8 @@ type entry struct {
 	Publish  *publishView  `json:"publish,omitempty"`
 	Notes    []note        `json:"notes,omitempty"`
 
-	isOwn bool // the event is about one message, which the user has sent
+	isOwn      bool // the event is about one message, which the user has sent
+	hasProblem bool // something went wrong in the entry or after it
 }
 
 type stanzaView struct {
@@ -259,27 +267,16 @@ func (l *line) mood() string {
 	return "wait"
 }
 
-// concerns reports whether the entry has a publish or a verdict for a device.
-// The argument is a result of Device.Key.
+// concerns reports whether the entry has a publish or a verdict for a device,
+// or stanzas that have found no device. The argument is a result of Device.Key.
 func (e *entry) concerns(device string) bool {
 	if e.Publish != nil {
 		return e.Publish.Key() == device
 	}
+	if e.Reason != "" {
+		return len(e.Stanzas) > 0
+	}
 	return slices.ContainsFunc(e.Verdicts, func(v verdictView) bool { return v.Key() == device })
-}
-
-// hasTrouble reports whether something went wrong in the entry or after it.
-func (e *entry) hasTrouble() bool {
-	if e.Publish != nil {
-		return e.Publish.Done && e.Publish.Mood != "good"
-	}
-	isBad := func(n note) bool { return n.Mood == "bad" }
-	for _, v := range e.Verdicts {
-		if slices.ContainsFunc(v.Then, isBad) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(e.Notes, isBad)
 }
 
 // selectLines returns the lines of the given events, with their publishes and
