@@ -305,3 +305,27 @@ func TestQueueGoesToNewSession(t *testing.T) {
 		})
 	}
 }
+
+// The laptop gets a message from offline storage, and its queue is stored
+// again. Only an ID of the server shows that the phone has rung for it.
+func TestQueueGoesBackOffline(t *testing.T) {
+	for id, want := range map[string][]string{"": {"phone"}, "stored": nil} {
+		inWorld(t, push.Config{}, func(w *world) {
+			withID := func(m pushhost.XML) pushhost.Element {
+				return parsed{tokens(m), func(st *push.Stanza) { st.ID = id }}
+			}
+			w.phone("phone").Close()
+			m := alertOfBot("Door open")
+			w.Message(juliet, "", withID(m))
+			w.Offline(juliet, withID(m))
+			w.want("phone")
+			time.Sleep(5 * time.Minute)
+			laptop := w.login("laptop")
+			delayed := withID(withChild(m, serverDelay))
+			laptop.ToClient(delayed)
+			laptop.Close()
+			w.Offline(juliet, delayed)
+			w.want(want...)
+		})
+	}
+}
