@@ -6,61 +6,38 @@ package peer
 import (
 	"context"
 	"crypto/rand"
-	"crypto/tls"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
-
-	"mellium.im/sasl"
 
 	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 const (
-	nsTLS  = "urn:ietf:params:xml:ns:xmpp-tls"
-	nsSASL = "urn:ietf:params:xml:ns:xmpp-sasl"
-	nsBind = "urn:ietf:params:xml:ns:xmpp-bind"
-	nsSM   = "urn:xmpp:sm:3"
-	nsPush = "urn:xmpp:push:0"
-
-	nsSASL2   = "urn:xmpp:sasl:2"
-	nsBind2   = "urn:xmpp:bind:0"
+	nsSM      = "urn:xmpp:sm:3"
+	nsPush    = "urn:xmpp:push:0"
 	nsCarbons = "urn:xmpp:carbons:2"
 )
-
-// Login contains a client's account and settings.
-type Login struct {
-	Domain, User, Password, Resource string
-	// TLS is used if the server offers STARTTLS. If nil, the offer is ignored.
-	TLS *tls.Config
-	// Resumable enables stream management.
-	Resumable bool
-	// Client is the client's permanent ID. If it is set, the client logs in and
-	// binds a resource in one step (XEP-0388, XEP-0386), or logs in and
-	// resumes. Resource is then the client's tag.
-	Client string
-	// If Deaf is set, the client never sends acknowledgements; see
-	// [Client.Deaf].
-	Deaf bool
-	// If Answers is set, the client answers the server's IQs, unless it is
-	// deaf. It refuses all of type get except pings.
-	Answers bool
-	// Got is called for each received stanza and stream error. It may be nil.
-	Got func(*element.Element)
-}
 
 // Client is a client with stream management. It is safe for simultaneous use,
 // except that only one goroutine at a time may call Receive.
 type Client struct {
 	// JID is the full JID of the session.
 	JID string
-	// Features contains the stream's features after a login in several steps.
+	// Features contains the stream's features after the login. It is nil if the
+	// client has resumed its session together with the login.
 	Features *element.Element
+	// SASL2 is the server's offer of XEP-0388. It is nil if there is none, or
+	// if the client knows none of its mechanisms.
+	SASL2 *element.Element
+	// UsesSASL2 is set if the client has logged in with XEP-0388.
+	UsesSASL2 bool
+	// Token is the latest token that the server has issued in this session
+	// (XEP-0484), or empty.
+	Token string
 	// ResumedAt is the server's h in <resumed/>, or zero for a new session.
 	ResumedAt uint32
 
@@ -98,47 +75,6 @@ type sessionState struct {
 // ErrGone is returned after the connection has ended.
 var ErrGone = errors.New("connection is gone")
 
-// Connect logs in on a new connection and binds the resource. It uses PLAIN,
-// SCRAM-SHA-256 or SCRAM-SHA-1. An error names the step that has failed.
-func Connect(conn net.Conn, l Login) (*Client, error) {
-	c := newClient(conn, l)
-	enter := c.connectInline
-	if l.Client == "" {
-		enter = c.connectInSteps
-	}
-	if err := enter(); err != nil {
-		conn.Close()
-		return nil, err
-	}
-	c.run()
-	return c, nil
-}
-
-// connectInSteps logs in, binds a resource, and enables stream management.
-func (c *Client) connectInSteps() error {
-	if err := c.authenticate(); err != nil {
-		return err
-	}
-	bind := element.New(nsBind, "bind").Add(element.New(nsBind, "resource").Add(c.login.Resource))
-	bound, err := c.step(element.New("", "iq", "type", "set", "id", "bind").Add(bind), "iq")
-	if err != nil {
-		return fmt.Errorf("binding: %w", err)
-	}
-	c.JID = bound.Child(nsBind, "bind").Child(nsBind, "jid").Text()
-	if c.JID == "" {
-		return fmt.Errorf("binding: the server sent %s", bound)
-	}
-	if !c.login.Resumable {
-		return nil
-	}
-	enabled, err := c.step(element.New(nsSM, "enable", "resume", "true"), "enabled")
-	if err != nil {
-		return err
-	}
-	c.manage(enabled)
-	return nil
-}
-
 // manage begins stream management with the server's element <enabled/>.
 func (s *sessionState) manage(enabled *element.Element) {
 	s.managed = true
@@ -148,26 +84,6 @@ func (s *sessionState) manage(enabled *element.Element) {
 		seconds, _ := strconv.ParseUint(enabled.Get("max"), 10, 32) // the attribute is optional
 		s.resumeTime = time.Duration(seconds) * time.Second
 	}
-}
-
-// step sends an element during the login, and returns the server's answer,
-// which must have one of the names.
-func (c *Client) step(request *element.Element, names ...string) (*element.Element, error) {
-	// If the write fails, the server may still have sent the cause.
-	_ = c.write(request)
-	return c.expect(names...)
-}
-
-// expect reads an element during the login. It must have one of the names.
-func (c *Client) expect(names ...string) (*element.Element, error) {
-	e, err := c.in.Next()
-	if err != nil {
-		return nil, fmt.Errorf("waiting for <%s/>: %w", names[0], err)
-	}
-	if !slices.Contains(names, e.Name.Local) {
-		return nil, fmt.Errorf("waiting for <%s/>: the server sent %s", names[0], e)
-	}
-	return e, nil
 }
 
 // run starts the goroutines of a client that has a session.
@@ -219,6 +135,7 @@ func (c *Client) ResumeAs(conn net.Conn, l Login) (*Client, error) {
 	defer c.mu.Unlock()
 	n := newClient(conn, l)
 	n.JID = c.JID
+	n.Token = c.Token
 	n.sessionState = c.sessionState
 	resumed, err := n.requestResumption()
 	if err != nil {
@@ -234,141 +151,6 @@ func (c *Client) ResumeAs(conn net.Conn, l Login) (*Client, error) {
 	n.signalReceived()
 	n.run()
 	return n, nil
-}
-
-// requestResumption logs in, and returns the server's element <resumed/>.
-func (c *Client) requestResumption() (*element.Element, error) {
-	h := strconv.FormatUint(uint64(c.handled), 10)
-	resume := element.New(nsSM, "resume", "previd", c.resumeID, "h", h)
-	if c.login.Client != "" {
-		success, err := c.authenticateInline(resume)
-		if err != nil {
-			return nil, err
-		}
-		if resumed := success.Child(nsSM, "resumed"); resumed != nil {
-			return resumed, nil
-		}
-		return nil, errors.New(success.String())
-	}
-	if err := c.authenticate(); err != nil {
-		return nil, err
-	}
-	return c.step(resume, "resumed")
-}
-
-// authenticate opens the stream and logs in (RFC 6120 §6.4).
-func (c *Client) authenticate() error {
-	features, err := c.openSecurely()
-	if err != nil {
-		return err
-	}
-	mechanism := chooseMechanism(features)
-	negotiator := sasl.NewClient(mechanism, sasl.Credentials(func() (name, password, _ []byte) {
-		return []byte(c.login.User), []byte(c.login.Password), nil
-	}))
-	request := element.New(nsSASL, "auth", "mechanism", mechanism.Name)
-	var challenge []byte
-	for {
-		_, response, err := negotiator.Step(challenge)
-		if err != nil {
-			return fmt.Errorf("%s: %w", mechanism.Name, err)
-		}
-		request.Add(base64.StdEncoding.EncodeToString(response))
-		answer, err := c.step(request, "success", "challenge")
-		if err != nil {
-			return err
-		}
-		if answer.Name.Local == "success" {
-			break
-		}
-		challenge, _ = base64.StdEncoding.DecodeString(answer.Text()) // "=" means no data
-		request = element.New(nsSASL, "response")
-	}
-	c.Features, err = c.open()
-	return err
-}
-
-// chooseMechanism returns a mechanism that the features offer. If they offer
-// none that the client knows, it returns PLAIN, which the server will refuse.
-func chooseMechanism(features *element.Element) sasl.Mechanism {
-	offered := features.Child(nsSASL, "mechanisms").Children()
-	for _, m := range []sasl.Mechanism{sasl.Plain, sasl.ScramSha256, sasl.ScramSha1} {
-		isNamed := func(e *element.Element) bool { return e.Text() == m.Name }
-		if slices.ContainsFunc(offered, isNamed) {
-			return m
-		}
-	}
-	return sasl.Plain
-}
-
-// authenticateInline logs in with XEP-0388 and PLAIN, and sends request together
-// with the login. It returns the success element.
-func (c *Client) authenticateInline(request *element.Element) (*element.Element, error) {
-	features, err := c.openSecurely()
-	if err != nil {
-		return nil, err
-	}
-	inline := features.Child(nsSASL2, "authentication").Child(nsSASL2, "inline")
-	if inline.Child(nsBind2, "bind") == nil {
-		return nil, fmt.Errorf("no XEP-0388 with XEP-0386: %s", features)
-	}
-	software := element.New(nsSASL2, "software").Add("peer")
-	plain := []byte("\x00" + c.login.User + "\x00" + c.login.Password)
-	return c.step(element.New(nsSASL2, "authenticate", "mechanism", "PLAIN").Add(
-		element.New(nsSASL2, "initial-response").Add(base64.StdEncoding.EncodeToString(plain)),
-		element.New(nsSASL2, "user-agent", "id", c.login.Client).Add(software),
-		request,
-	), "success")
-}
-
-// connectInline logs in and binds a resource in one step.
-func (c *Client) connectInline() error {
-	bind := element.New(nsBind2, "bind").Add(
-		element.New(nsBind2, "tag").Add(c.login.Resource), element.New(nsCarbons, "enable"),
-	)
-	if c.login.Resumable {
-		bind.Add(element.New(nsSM, "enable", "resume", "true"))
-	}
-	success, err := c.authenticateInline(bind)
-	if err != nil {
-		return err
-	}
-	bound := success.Child(nsBind2, "bound")
-	c.JID = success.Child(nsSASL2, "authorization-identifier").Text()
-	if enabled := bound.Child(nsSM, "enabled"); enabled != nil {
-		c.manage(enabled)
-	}
-	if bound == nil || c.login.Resumable && c.resumeID == "" {
-		return fmt.Errorf("not bound: %s", success)
-	}
-	_, err = c.expect("features")
-	return err
-}
-
-// openSecurely opens the first stream and returns its features. With Login.TLS,
-// it opens another stream after STARTTLS (RFC 6120 §5.4).
-func (c *Client) openSecurely() (*element.Element, error) {
-	features, err := c.open()
-	if err != nil || c.login.TLS == nil || features.Child(nsTLS, "starttls") == nil {
-		return features, err
-	}
-	if _, err := c.step(element.New(nsTLS, "starttls"), "proceed"); err != nil {
-		return nil, err
-	}
-	c.use(tls.Client(c.raw, c.login.TLS))
-	return c.open()
-}
-
-// open opens a stream and returns its features.
-func (c *Client) open() (*element.Element, error) {
-	c.in.Restart()
-	const header = "<?xml version='1.0'?>" +
-		"<stream:stream xmlns='jabber:client' xmlns:stream='%s' version='1.0' to='%s'>"
-	fmt.Fprintf(c.conn, header, element.NSStream, c.login.Domain)
-	if _, err := c.in.Header(); err != nil {
-		return nil, fmt.Errorf("waiting for the stream: %w", err)
-	}
-	return c.expect("features")
 }
 
 func (c *Client) write(e *element.Element) error { return c.Raw(e.Append(nil)) }
@@ -425,6 +207,7 @@ func (c *Client) handle(e *element.Element) {
 			default:
 			}
 		}
+	case e.Is(element.NSStream, "features"): // see logInWithSASL2
 	case e.Is(nsSM, "a"):
 		c.acknowledged(e.Get("h"))
 		c.acksReceived++
@@ -653,11 +436,18 @@ func (c *Client) Exchange(ctx context.Context, e *element.Element) (*element.Ele
 // EnableSM enables stream management after the login. The server decides
 // whether the session can be resumed; see ResumeID.
 func (c *Client) EnableSM(ctx context.Context) error {
-	answer, err := c.Exchange(ctx, element.New(nsSM, "enable", "resume", "true"))
+	answer, err := c.Exchange(ctx, enableSM())
 	if err == nil && !answer.Is(nsSM, "enabled") {
 		return fmt.Errorf("the server sent %s", answer)
 	}
 	return err
+}
+
+// IsManaged reports whether stream management is enabled.
+func (c *Client) IsManaged() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.managed
 }
 
 // ResumeID returns the ID with which the session can be resumed, or "".
