@@ -6,6 +6,8 @@ import (
 
 	"github.com/xmpp-push/push/internal/base/guide"
 	"github.com/xmpp-push/push/internal/shell/probe"
+	"github.com/xmpp-push/push/internal/test/peer"
+	"github.com/xmpp-push/push/internal/wire/element"
 )
 
 // This file checks what a server keeps across ClientConfig.Restart.
@@ -21,10 +23,10 @@ func checkRestart(c *check) {
 	app := c.logInPhone("mercutio")
 	c.server.Route(c.message("mercutio", body))
 	app.settle()
-
-	c.phone.Cut()
-	c.romeoWrites()
-	c.rings(maxWait)
+	var room *remoteRoom
+	if c.whyNoRemoteRooms() == "" {
+		room = c.joinAsGuest(c.phone)
+	}
 
 	c.logOut(c.logInPhone("nurse"))
 	nurseNode := c.node("nurse", "phone")
@@ -33,6 +35,13 @@ func checkRestart(c *check) {
 	c.isAlerted(nurseNode, maxWait)
 
 	began := time.Now()
+	c.phone.Cut()
+	c.write(app, body)
+	c.rings(maxWait)
+	// This alert waits for Policy.MinInterval, so the stop sends it. If it
+	// leaves earlier on a slow machine, the check only misses a mistake.
+	c.write(app, body)
+
 	restarted, hasClosed := c.restart()
 	c.isAlerted(nurseNode, quietTime) // the old server may have sent this try
 	c.service.setFailure(nurseNode, "")
@@ -41,19 +50,27 @@ func checkRestart(c *check) {
 	c.server.Route(c.message("nurse", body))
 	keepsDevices := c.isAlerted(nurseNode, maxWait)
 
+	phoneHasResumed := false
 	for _, d := range c.devices {
 		hasState := func(h probe.Host) bool { return h.Calls(d.bareJID()).Continued > 0 }
 		hasResumed := d.reconnect()
 		if hasResumed && !slices.ContainsFunc(restarted.Hosts, hasState) {
 			c.hostsWithoutState = restarted.Hosts
 		}
+		if d == c.phone {
+			phoneHasResumed = hasResumed
+		}
 	}
 	c.server.Route(c.message("mercutio", body))
-	ringsNeedlessly := c.isAlerted(c.node("mercutio", "phone"), quietTime) || c.rings(settleTime)
+	ringsWhileOpen := c.isAlerted(c.node("mercutio", "phone"), quietTime)
+	ringsTwice := c.alerted[c.node("juliet", "phone")] > 1
 
 	switch {
 	case !hasClosed:
 		c.fail("the server has stopped without Host.Close, so it loses alerts or repeats them")
+	case !keepsDevices && keepsAlert:
+		c.story.fail(guide.Messages, "a phone gets its waiting alert, but none for a new message; "+
+			"never use one ID for two messages of an account, even after a restart")
 	case !keepsDevices:
 		c.story.fail(guide.Registrations, "a phone stays silent until its app enables push again; "+
 			"keep the registrations in a database, and not in memory")
@@ -68,9 +85,41 @@ func checkRestart(c *check) {
 		c.hint("a session is resumed after a restart, but the library does not know it; " +
 			"store its State at the stop, and pass that to Open together with its queue")
 	case c.t.Failed() || c.misusesPushhost(): // an earlier mistake can be the cause
-	case ringsNeedlessly:
-		c.hint("after a restart, a phone rings needlessly; " +
+	case ringsWhileOpen:
+		c.hint("after a restart, an open app rings needlessly; " +
 			"take all steps of the stop and the start, in their order")
+	case ringsTwice:
+		c.hint("after a restart, a sleeping phone rings needlessly; pass the replies of push " +
+			"services on until Close has returned, and continue a session with its own queue")
+	case phoneHasResumed:
+		c.checkContinued(room)
+	}
+}
+
+// checkContinued lets the phone, which has resumed its session after a restart,
+// fall asleep with nothing to ring for. room is nil unless the phone is in it.
+func (c *check) checkContinued(room *remoteRoom) {
+	c.rings(maxWait) // the alert of the stop
+	c.server.Route(c.message("juliet", `<body>Good night</body>`))
+	isLatest := func(e *element.Element) bool { return peer.BodyOf(e) == "Good night" }
+	if !c.phone.receivesFunc(maxWait, isLatest) {
+		return
+	}
+	c.phone.settle()
+	c.phone.Cut()
+	defer c.server.Resume(c.phone) // an expiry can take long
+	if c.rings(quietTime) {
+		c.hint("after a restart, a phone rings for a message that it has acknowledged; " +
+			"pass a stored queue only once, and with the h of the client's last acknowledgement")
+		return
+	}
+	if room == nil {
+		return
+	}
+	room.say("juliet", c.occupant(c.phone, "phone"))
+	if c.rings(quietTime) {
+		c.hint("after a restart, a phone rings for the user's own line in a room; " +
+			"store a session's nicknames, or its State, again after it has joined a room")
 	}
 }
 

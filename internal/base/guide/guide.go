@@ -20,6 +20,7 @@ const (
 	Rooms              Section = "hosts.md#with-rooms"
 	HoldingBack        Section = "hosts.md#holding-stanzas-back"
 	OtherServers       Section = "recipes.md#servers-that-work-differently"
+	Bind2              Section = "recipes.md#bind-2"
 	Recipes            Section = "recipes.md#how-do-i-"
 )
 

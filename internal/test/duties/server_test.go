@@ -3,12 +3,10 @@ package duties
 import (
 	"context"
 	"crypto/rand"
-	"encoding/base64"
 	"fmt"
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -35,6 +33,7 @@ type server struct {
 	devices  *push.MemoryStore // stands for the database
 	toRemote func(stanza []byte)
 	isSlow   atomic.Bool // set if the next publish is to be late
+	isDeaf   atomic.Bool // set while the server drops the replies of push services
 
 	mu        sync.Mutex // guards the fields below, and those of the sessions
 	sessions  []*session
@@ -43,11 +42,13 @@ type server struct {
 	settings  map[[2]string][]wishes.ChatSetting // by account and chat
 	lines     map[string][]*element.Element      // the room's history, by member
 	passwords map[string]string                  // the changed ones, by account
+	tokens    []token                            // those that clients may log in with
 	isDown    bool                               // set if the server admits no clients
 }
 
 type session struct {
 	id, jid  string
+	client   string // the ID in <user-agent/>, or empty
 	push     *pushhost.Session
 	conn     *conn // nil while the session is disconnected
 	expiry   *time.Timer
@@ -55,6 +56,8 @@ type session struct {
 	acked    int
 	queue    []*element.Element
 	inRoom   bool
+
+	firstState []byte // the State at the login, if the server stores only that
 }
 
 func (x *session) account() string { return addr.Bare(x.jid) }
@@ -114,71 +117,6 @@ func (s *server) serve(raw net.Conn) {
 	}
 }
 
-// logIn returns the client's session, or nil if it refuses the client.
-func (s *server) logIn(c *conn, r *element.Reader) *session {
-	const sasl = `xmlns="urn:ietf:params:xml:ns:xmpp-sasl"`
-	const bind = `xmlns="urn:ietf:params:xml:ns:xmpp-bind"`
-	offer := func(features string) *element.Element {
-		r.Header()
-		c.out <- `<stream:stream xmlns="jabber:client" xmlns:stream="` + element.NSStream +
-			`"><stream:features>` + features + `</stream:features>`
-		e, _ := r.Next()
-		return e
-	}
-	auth := offer(`<mechanisms ` + sasl + `><mechanism>PLAIN</mechanism></mechanisms>`)
-	plain, _ := base64.StdEncoding.DecodeString(auth.Text())
-	credentials := strings.Split(string(plain), "\x00")
-	account := credentials[1] + "@" + pushtest.Host
-	if !s.admits(account, credentials[2]) {
-		c.out <- `<failure ` + sasl + `><not-authorized/></failure>`
-		return nil
-	}
-	c.out <- `<success ` + sasl + `/>`
-
-	e := offer(`<bind ` + bind + `/><sm xmlns="` + nsSM + `"/>`)
-	if e.Is(nsSM, "resume") {
-		return s.resume(c, e)
-	}
-	jid := account + "/" + e.Find("resource").Text()
-	c.out <- element.Result(e, parse(`<bind %s><jid>%s</jid></bind>`, bind, jid)).String()
-	r.Next() // <enable/>
-	return s.open(c, jid)
-}
-
-// admits reports whether a client may log in. Any password is right until the
-// user changes it.
-func (s *server) admits(account, password string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	changed := s.passwords[account]
-	return !s.isDown && (changed == "" || changed == password)
-}
-
-func (s *server) open(c *conn, jid string) *session {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	old := s.find(jid)
-	if old != nil && !s.does(openBeforeClose) {
-		s.end(old)
-	}
-	x := &session{id: rand.Text(), jid: jid, conn: c}
-	client := pushhost.Client{JID: jid}
-	if !s.does(keepClientID) {
-		client.ID = x.id
-	}
-	x.push = s.host.Open(client)
-	if old != nil {
-		s.end(old)
-	}
-	s.sessions = append(s.sessions, x)
-	seconds := 3 * 24 * 60 * 60
-	if !s.does(announceThreeDays) {
-		seconds = 600
-	}
-	x.write(parse(`<enabled xmlns=%q resume="true" id=%q max="%d"/>`, nsSM, x.id, seconds))
-	return x
-}
-
 // find returns the session with a full JID or an ID, or nil.
 func (s *server) find(key string) *session {
 	for _, x := range s.sessions {
@@ -187,36 +125,6 @@ func (s *server) find(key string) *session {
 		}
 	}
 	return nil
-}
-
-func (s *server) resume(c *conn, request *element.Element) *session {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	x := s.find(request.Get("previd"))
-	if x == nil {
-		c.out <- `<failed xmlns="` + nsSM + `"/>`
-		return nil
-	}
-	x.acknowledge(request)
-	x.release()
-	x.conn = c
-	switch {
-	case !s.does(callResumed):
-	case !s.does(passClientsCount):
-		x.push.Resumed(uint32(x.received))
-	case !s.does(passAnyCount):
-		x.push.Resumed(0)
-	default:
-		x.push.Resumed(uint32(x.acked))
-	}
-	x.write(parse(`<resumed xmlns=%q previd=%q h="%d"/>`, nsSM, x.id, x.received))
-	for _, e := range x.queue {
-		c.out <- e.String()
-	}
-	if s.does(requestAfterResumption) {
-		s.requestAck(x)
-	}
-	return x
 }
 
 func (x *session) acknowledge(e *element.Element) {
@@ -310,6 +218,10 @@ func (s *server) changePassword(x *session, iq *element.Element) {
 	defer s.mu.Unlock()
 	if s.does(checkPasswords) {
 		s.passwords[x.account()] = iq.Find("password").Text()
+	}
+	if s.does(deleteTokens) && s.does(checkPasswords) {
+		isHers := func(t token) bool { return t.account == x.account() }
+		s.tokens = slices.DeleteFunc(s.tokens, isHers)
 	}
 	s.enqueue(x, element.Result(iq))
 	s.end(x) // Integration has no other session of the account
@@ -565,18 +477,28 @@ func (s *server) restart(start func()) {
 	if !s.does(closeWithNewContext) {
 		cancel()
 	}
+	s.isDeaf.Store(!s.does(routeRepliesAtStop))
 	if s.does(closeHost) {
 		s.host.Close(ctx)
 	}
+	s.isDeaf.Store(false)
 	start()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.isDown = !s.does(keepAccounts)
+	if !s.does(continueArchiveIDs) {
+		clear(s.archives)
+	}
 	for x, c := range clients {
 		x.push = nil
 		if s.does(continueSessions) {
 			x.push = s.host.Open(c)
+		}
+		if !s.does(passQueueOnce) {
+			for _, e := range c.Queue {
+				x.push.ToClient(e)
+			}
 		}
 	}
 }
@@ -604,6 +526,9 @@ func (s *server) storeSessions() map[*session]pushhost.Client {
 		}
 		if s.does(storeState) && (!wasConnected || s.does(storeOpenState)) {
 			c.State = x.push.State()
+		}
+		if !s.does(storeLatestState) {
+			c.State = x.firstState
 		}
 		clients[x] = c
 	}
