@@ -86,7 +86,11 @@ func TestEnableAgainRefusesOutdatedForm(t *testing.T) {
 
 		form.Add("of", deviceKey(push.Key{Service: appServer, Node: "tablet"}))
 		assert.Equal(s.t, http.StatusSeeOther, s.post("revive", form).Code)
-		assert.Equal(s.t, http.StatusConflict, s.post("revive", form).Code, "both are enabled")
+		notice := s.notice(s.post("revive", form).Header().Get("Location"))
+		assert.Regexp(s.t, "phone is already enabled.*tablet is already enabled", notice)
+
+		s.raise(push.PushDisable{Session: push.SessionID{Account: juliet}, Key: phone})
+		assert.Equal(s.t, http.StatusConflict, s.post("revive", form).Code, "the phone is gone")
 	})
 }
 
@@ -152,6 +156,14 @@ func TestEnableAgainSaysThatPeriodWasTooShort(t *testing.T) {
 		notice := s.notice(w.Header().Get("Location"))
 		assert.Contains(s.t, notice, "within a day")
 		assert.NotContains(s.t, notice, "already")
+	})
+}
+
+func TestOverviewListsEnableAgainOfService(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, "phone", errLost)
+		s.press(s.get(servicesPage).Body.String(), "revive")
+		s.shows("", "enabled the devices of 1 user at "+appServer+" again")
 	})
 }
 
