@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -405,6 +406,58 @@ func TestEachTroubleKeepsItsText(t *testing.T) {
 			s.storeOffline("m", account, 5*time.Minute)
 		}
 		s.shows(servicesPage, texts...)
+	})
+}
+
+// An error without a text must not seem to have the other's.
+func TestEachErrorTextStandsAtItsUser(t *testing.T) {
+	for _, texts := range [][]string{{"bad token", "bad topic"}, {"bad token", ""}} {
+		onStage(t, push.Config{}, func(s *stage) {
+			for i, text := range texts {
+				account := fmt.Sprint("user", i, "@example.com")
+				s.replies.set(phone.Node, lostWith(text))
+				s.enable(account, phone)
+				s.storeOffline("m", account, time.Minute)
+			}
+			_, section, _ := strings.Cut(s.says(servicesPage), "When notifications failed")
+			parts := regexp.MustCompile(`user\d@`).Split(section, -1)
+			require.Len(s.t, parts, 3)
+			for i, want := range append([]string{""}, texts...) {
+				assert.Equal(s.t, want, regexp.MustCompile(`bad (token|topic)`).FindString(parts[i]))
+			}
+		})
+	}
+}
+
+// The push service first hangs, and then fails in another way.
+func TestProblemsBeginWithFirstFailure(t *testing.T) {
+	for _, later := range []error{push.ErrNotReached, errBroken} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startOn(t, nil, func(ctx context.Context, _ *push.Notification) error {
+				if sinceMidnight() >= 27*time.Minute {
+					return later
+				}
+				<-ctx.Done()
+				return ctx.Err()
+			})
+			defer s.stop()
+			s.enable(juliet, phone)
+			time.Sleep(25 * time.Minute)
+			s.storeOffline("m1", juliet, 10*time.Minute)
+			assert.Contains(t, s.says(userPage), "problems since 00:25")
+		})
+	}
+}
+
+func TestUnknownNamesAreExplained(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		for _, q := range []string{"nurse", "nurse@example.com"} {
+			_, text := s.lookUp(q)
+			assert.Contains(s.t, text, s.pages.whyUnknown(), q)
+		}
+		_, text := s.lookUp(appleToken)
+		assert.NotContains(s.t, text, s.pages.whyUnknown(), "a token is no user")
+		s.shows("service?name=psuh.example.net", "spelling")
 	})
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhttp"
 	"github.com/xmpp-push/push/trace"
+	"github.com/xmpp-push/push/wishes"
 )
 
 // This file checks that the inspector and pushreplay name the same problem,
@@ -108,6 +109,11 @@ var userStories = map[string]userStory{
 			s.write("nurse")
 		},
 	},
+	"muted chat": {play: func(s *inspected) {
+		s.loseTablet()
+		s.wrong()
+		s.write("tybalt")
+	}},
 	"connected without a device": {play: func(s *inspected) {
 		s.switchOff(herPhone)
 		s.switchOff(herTablet)
@@ -238,6 +244,39 @@ func (s *inspected) checkDownload() {
 	assert.WithinDuration(s.t, s.wrongAt, latest, 30*time.Second, "-trouble:\n%s", out)
 }
 
+func TestDownloadDoesNotDenyOperatorsAction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := inspect(t, push.Policy{})
+		defer s.engine.Close(t.Context())
+		s.loseTablet()
+		_, err := s.engine.Revive(t.Context(), push.Revival{Service: herTablet.Service})
+		require.NoError(t, err)
+		s.write("nurse")
+		_, out, _ := command(t, s.get("trace?jid="+heroine).Body.String())
+		assert.Regexp(t, "enabled .*operator", out)
+	})
+}
+
+// A full History has lost the start of the connection that gets the message.
+func TestConnectedUserOfFullHistoryHasNoProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &inspected{t: t, kept: pushhttp.HistoryConfig{Lines: 16}}
+		s.cfg = push.Config{Host: "example.com", Store: push.NewMemoryStore()}
+		s.cfg.Publisher = push.PublisherFunc(s.publish)
+		s.restart()
+		defer s.engine.Close(t.Context())
+		s.raise(push.SessionOpen{Session: push.SessionID{Account: heroine, ID: "s1"}})
+		for range 20 {
+			st := s.stanza("nurse", push.ClassImportant)
+			s.raise(push.ArchiveAdded{Account: heroine, Stanza: st})
+		}
+		assert.Empty(t, problemIn(s.page(usersPage).Summary))
+		s.checkLists()
+		s.wrong()
+		s.checkLists()
+	})
+}
+
 // Each recording has a problem that is shown by another kind of line.
 func TestTroubleSelectsProblems(t *testing.T) {
 	const (
@@ -293,6 +332,7 @@ func TestTroubleInLongRecording(t *testing.T) {
 type inspected struct {
 	t      *testing.T
 	cfg    push.Config
+	kept   pushhttp.HistoryConfig
 	engine *push.Engine
 	pages  *pushhttp.Handler
 	// replies and pauses change the next answer of the tablet's push service.
@@ -303,10 +343,21 @@ type inspected struct {
 	wrongAt, lastAt time.Time // of the call of wrong, and of the last event
 }
 
+// mutedTybalt says that Juliet has muted her chat with Tybalt.
+type mutedTybalt struct{}
+
+func (mutedTybalt) Chat(_ context.Context, _, chat string) (info push.ChatInfo, err error) {
+	if chat == "tybalt@example.net" {
+		info.Settings = []wishes.ChatSetting{{Notify: wishes.NotifyNever}}
+	}
+	return info, nil
+}
+
 // inspect starts a server at which Juliet has both devices.
 func inspect(t *testing.T, p push.Policy) *inspected {
 	s := &inspected{t: t, replies: make(chan error, 1), pauses: make(chan time.Duration, 1)}
 	s.cfg = push.Config{Host: "example.com", Store: push.NewMemoryStore(), Policy: p}
+	s.cfg.Chats = mutedTybalt{}
 	s.cfg.Publisher = push.PublisherFunc(s.publish)
 	s.restart()
 	for _, k := range []push.Key{herPhone, herTablet} {
@@ -334,7 +385,7 @@ func (s *inspected) restart() {
 	if s.engine != nil {
 		require.NoError(s.t, s.engine.Close(s.t.Context()))
 	}
-	history := pushhttp.NewHistory(pushhttp.HistoryConfig{})
+	history := pushhttp.NewHistory(s.kept)
 	s.cfg.Observer = history.Observer()
 	var err error
 	s.engine, err = push.New(s.cfg)

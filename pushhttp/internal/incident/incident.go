@@ -50,8 +50,9 @@ type Incident struct {
 	Texts []string
 
 	isOutage bool // one of the failures had IsOutage
-	users    map[string]bool
-	erased   int // the number of users that Erase has removed from users
+	// users has the latest text of each user, or "" unless that is in Texts.
+	users  map[string]string
+	erased int // the number of users that Erase has removed from users
 }
 
 // Users returns the number of affected users, and the names of those that were
@@ -60,17 +61,32 @@ func (c *Incident) Users() (n int, names []string) {
 	return len(c.users) + c.erased, slices.Sorted(maps.Keys(c.users))
 }
 
-func (c *Incident) addUser(account string) {
-	if len(c.users)+c.erased < MaxUsers {
-		c.users[account] = true
+// TextOf returns the text of a user's latest error. It returns "" if the user
+// has had no try, or if the text is not in c.Texts any more.
+func (c *Incident) TextOf(account string) string { return c.users[account] }
+
+// addUser adds a user, or updates her text unless the new one is empty.
+func (c *Incident) addUser(account, text string) {
+	old, known := c.users[account]
+	if known || len(c.users)+c.erased < MaxUsers {
+		c.users[account] = cmp.Or(text, old)
 	}
 }
 
 func (c *Incident) addText(text string) {
-	if !slices.Contains(c.Texts, text) {
-		c.Texts = append(c.Texts, text)
-		c.Texts = c.Texts[max(len(c.Texts)-maxTexts, 0):]
+	if slices.Contains(c.Texts, text) {
+		return
 	}
+	c.Texts = append(c.Texts, text)
+	if len(c.Texts) <= maxTexts {
+		return
+	}
+	for account, own := range c.users {
+		if own == c.Texts[0] {
+			c.users[account] = ""
+		}
+	}
+	c.Texts = c.Texts[1:]
 }
 
 // A Log contains the incidents of all push services. The zero value is empty. A
@@ -113,11 +129,11 @@ func (l *Log) Add(f Failure) {
 	})
 	if c == nil {
 		l.makeRoom(f.Ended)
-		c = &Incident{Began: f.Sent, users: make(map[string]bool)}
+		c = &Incident{Began: f.Sent, users: make(map[string]string)}
 		l.all = append(l.all, c)
 	}
-	c.addUser(f.Account)
 	c.addText(f.Text)
+	c.addUser(f.Account, f.Text)
 	c.Last = f
 	c.Last.Account = ""
 	c.Tries++
@@ -148,7 +164,7 @@ func (l *Log) AddDelayed(service, account string, due time.Time) {
 		return c.isOutage && (c.Ended.IsZero() || c.Ended.After(due))
 	})
 	if c != nil {
-		c.addUser(account)
+		c.addUser(account, "")
 	}
 }
 
@@ -170,11 +186,14 @@ func (l *Log) End(service string, at time.Time) {
 
 // join adds a later incident to c.
 func (c *Incident) join(later *Incident) {
-	for account := range later.users {
-		c.addUser(account)
-	}
 	for _, text := range later.Texts {
 		c.addText(text)
+	}
+	for account, text := range later.users {
+		if !slices.Contains(c.Texts, text) {
+			text = ""
+		}
+		c.addUser(account, text)
 	}
 	c.Last = later.Last
 	c.Ended = later.Ended
@@ -185,7 +204,7 @@ func (c *Incident) join(later *Incident) {
 // Erase removes the name of an account, which still counts as a user.
 func (l *Log) Erase(account string) {
 	for _, c := range l.all {
-		if c.users[account] {
+		if _, known := c.users[account]; known {
 			delete(c.users, account)
 			c.erased++
 		}
