@@ -27,6 +27,17 @@ func TestFilterOfAnotherZoneIsShownInUTC(t *testing.T) {
 	})
 }
 
+// The user's latest problem only follows from the one that the operator seeks.
+func TestSearchOfUsersFindsEarlierProblem(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, "phone", errLost)
+		s.raise(push.PushDisable{Session: push.SessionID{Account: juliet}, Key: phone})
+		s.write()
+		s.shows("accounts?only=trouble&q=item-not-found", juliet, "no device")
+		s.lacks("accounts?only=trouble&q=forbidden", juliet)
+	})
+}
+
 // Juliet answers on her laptop. The copy wakes her phone, which can then remove
 // its alert. She also writes in a room.
 func TestFilterNotNotifiedOmitsOwnMessages(t *testing.T) {
