@@ -2,6 +2,7 @@ package pushhttp
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,6 +25,30 @@ func TestFilterOfAnotherZoneIsShownInUTC(t *testing.T) {
 		assert.Contains(s.t, page, `name="from" value="2000-01-01T00:00:00"`)
 		assert.Contains(s.t, page, `name="to" value="2000-01-01T00:10:00"`)
 		assert.NotContains(s.t, page, "tz=")
+	})
+}
+
+// The tablet misses a typing notice, and the phone needs a second try.
+func TestRowsWithProblemsAreMarked(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.lose(appServer, "tablet", errLost)
+		typing := push.Stanza{ID: "typing", Kind: push.KindMessage}
+		s.raise(push.Offline{Account: juliet, Stanza: typing})
+		s.raise(push.PushDisable{Session: push.SessionID{Account: juliet}, Service: appServer})
+		s.enable(juliet, phone)
+		s.replies.set(phone.Node, errOverloaded)
+		s.storeOffline("retried", juliet, time.Millisecond)
+		s.replies.set(phone.Node, nil)
+		time.Sleep(time.Minute)
+		s.write()
+
+		var marked []bool
+		page := s.get(userPage + "&only=silent").Body.String()
+		for _, row := range strings.Split(page, `class="message `)[1:] {
+			marked = append(marked, strings.Contains(row, `class="mark bad`))
+		}
+		assert.Equal(s.t, []bool{false, true, false, true}, marked)
+		s.shows(userPage, "alert accepted, a try failed")
 	})
 }
 
