@@ -67,14 +67,6 @@ func (h *hostCode) withOwnTimes(ev Event) Event {
 	})
 }
 
-// withCallSent returns a copy of st, which has a Call, with another Call.Sent.
-func withCallSent(st Stanza, sent time.Time) Stanza {
-	st.Details = new(*st.Details)
-	st.Details.Call = new(*st.Details.Call)
-	st.Details.Call.Sent = sent
-	return st
-}
-
 // accountSkew implements accountOwner.
 func (e *Engine) accountSkew() time.Duration { return e.skew() }
 

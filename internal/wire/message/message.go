@@ -250,9 +250,18 @@ func Kept(s string) string {
 // span is a part of a body, in code points.
 type span struct{ start, end int }
 
-// setSent sets m.Sent, unless an earlier time is known.
+// IsStamp reports whether RFC 3339, and so JSON, can express t in its own zone
+// and in UTC. time.Parse accepts more, such as the zone +24:00. The zero time
+// is no stamp.
+func IsStamp(t time.Time) bool {
+	_, offset := t.Zone()
+	hours := offset / 3600
+	return 1 < t.Year() && t.Year() < 9999 && -24 < hours && hours < 24
+}
+
+// setSent sets m.Sent, unless at is invalid or an earlier time is known.
 func (m *Message) setSent(at time.Time) {
-	if !at.IsZero() && (m.Sent.IsZero() || at.Before(m.Sent)) {
+	if IsStamp(at) && (m.Sent.IsZero() || at.Before(m.Sent)) {
 		m.Sent = at
 	}
 }
