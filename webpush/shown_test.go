@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -95,6 +96,62 @@ func TestKinds(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			withWebClient(t, push.Policy{IncludeBody: true}, func(t *testing.T, w *webClient) {
+				w.hears("paris", c.content)
+				assert.Equal(t, c.want, described(w.lastAfter(time.Minute)))
+			})
+		})
+	}
+}
+
+// marked returns a fallback for a range of the body (XEP-0428).
+func marked(space string, start, end int) string {
+	return fmt.Sprintf(`<fallback xmlns="urn:xmpp:fallback:0" for=%q>`+
+		`<body start="%d" end="%d"/></fallback>`, space, start, end)
+}
+
+// shared returns a text that is followed by the marked addresses of photos.
+func shared(text, separator string, photos int) string {
+	var marks string
+	for i := range photos {
+		address := strings.Replace(photoURL, "x7", fmt.Sprint("x", i), 1)
+		text += separator
+		start := utf8.RuneCountInString(text)
+		text += address
+		marks += strings.Replace(photoOOB, photoURL, address, 1) +
+			marked("jabber:x:oob", start, start+len(address))
+	}
+	return `<body>` + text + `</body>` + marks
+}
+
+func TestMarkedAddresses(t *testing.T) {
+	const file = "file [Sent a file]"
+	// with returns a photo whose range is counted from the end of the text.
+	with := func(text, space string, start, end int) string {
+		n := utf8.RuneCountInString(text)
+		return `<body>` + text + photoURL + `</body>` + photoOOB + marked(space, n+start, n+end)
+	}
+	const oob, size = "jabber:x:oob", len(photoURL)
+	quotation := marked("urn:xmpp:reply:0", 0, 3)
+	location := `<body>geo:45,11</body><x xmlns="jabber:x:oob"><url>geo:45,11</url></x>`
+	for _, c := range []struct{ name, content, want string }{
+		{"a caption", shared("Schön 😀", "\n", 1), "text Schön 😀"},
+		{"a caption without a space", shared("Look", "", 1), "text Look"},
+		{"a caption of three photos", shared("Look", "\n", 3), "text Look"},
+		{"a caption in UTF-16", with("😀😀\n", oob, 2, size+2), "text 😀😀"},
+		{"a caption for XEP-0447", with("Look ", "urn:xmpp:sfs:0", 0, size), "text Look"},
+		{"a caption of a reply", shared("Hi\nLook", "\n", 1) + quotation, "text Look"},
+		{"a caption with a link", shared("See "+photoURL, "\n", 1), "text See " + photoURL},
+		{"two photos", shared("", "\n", 2), file},
+		{"sixty photos", shared("", " ", 60), file},
+		{"photos as a reply", shared("Hi", "\n", 2) + quotation, file},
+		{"an empty range", with("See ", oob, 0, 0), "text See " + photoURL},
+		{"a range beyond the text", with("See ", oob, 99, 999), "text See " + photoURL},
+		{"no file", strings.Replace(with("See ", oob, 0, size), photoOOB, "", 1),
+			"text See " + photoURL},
+		{"a location", location + marked(oob, 0, 9), "text geo:45,11"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			withWebClient(t, push.Policy{}, func(t *testing.T, w *webClient) {
 				w.hears("paris", c.content)
 				assert.Equal(t, c.want, described(w.lastAfter(time.Minute)))
 			})

@@ -175,6 +175,8 @@ var children = []Shape{
 	`{<reply xmlns="urn:xmpp:reply:0" to="a~" id="~"/>}`,
 	overlappingFallbacks,
 	`{` + fallback + `<body start="1~" end="2~"/></fallback>}`,
+	`<body>~</body><x xmlns="jabber:x:oob"><url>~</url></x><fallback xmlns="urn:xmpp:fallback:0" ` +
+		`for="jabber:x:oob">{<body start="$" end="9$"/>}</fallback>`,
 	`<reactions xmlns="urn:xmpp:reactions:0" id="~">{<reaction>~</reaction>}</reactions>`,
 	`{<replace xmlns="urn:xmpp:message-correct:0" id="~"/>}`,
 	`{<retract xmlns="urn:xmpp:message-retract:1" id="~"><moderated/></retract>}`,

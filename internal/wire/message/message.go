@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf16"
 
 	"github.com/xmpp-push/push/internal/base/words"
 	"github.com/xmpp-push/push/internal/wire/addr"
@@ -151,6 +152,9 @@ type Message struct {
 	// fileAddress is the <url/> of a shared file (XEP-0066), or else its first
 	// source, or empty.
 	fileAddress string
+	// addresses contains the parts of the body that are marked as a fallback
+	// for a shared file.
+	addresses []span
 	// translations contains the further bodies. A newline precedes each.
 	translations []byte
 	// bodyIsFallback is set if the whole body is a fallback text for an element
@@ -230,6 +234,8 @@ const (
 	maxQuotingBody = 32 << 10
 	// maxMentions limits the mentions that are stored.
 	maxMentions = 32
+	// maxAddresses limits Message.addresses.
+	maxAddresses = 64
 	// maxID limits the length of stored identifiers and addresses. Longer ones
 	// are omitted instead of shortened, because a shortened identifier could
 	// identify something else.
@@ -249,6 +255,9 @@ func Kept(s string) string {
 
 // span is a part of a body, in code points.
 type span struct{ start, end int }
+
+// has reports whether s is valid and contains the code point n.
+func (s span) has(n int) bool { return 0 <= s.start && s.start <= n && n < s.end }
 
 // IsStamp reports whether RFC 3339, and so JSON, can express t in its own zone
 // and in UTC. time.Parse accepts more, such as the zone +24:00. The zero time
@@ -402,48 +411,75 @@ func (m *Message) finishInvite() {
 
 // Text returns the text that a notification may show. For a spoiler, that is
 // its hint, and the body is hidden (XEP-0382 §4). Bodies in further languages
-// are hidden too.
+// are hidden too, and so are the addresses beside a caption.
 func (m *Message) Text() (shown, hidden string) {
-	body := shortened(m.unquotedBody(), maxBody)
+	body, _ := m.splitBody(nil)
+	body = shortened(body, maxBody)
+	hidden = string(m.translations)
 	if m.spoiler {
-		return m.hint, body + string(m.translations)
+		return m.hint, body + hidden
 	}
-	return body, strings.TrimSpace(string(m.translations))
+	// A body without a caption stays whole, because the rules need a text.
+	if caption, addresses := m.splitCaption(); caption != "" && addresses != "" {
+		body = shortened(caption, maxBody)
+		hidden += "\n" + shortened(addresses, maxBody)
+	}
+	return body, strings.TrimSpace(hidden)
 }
 
 // StandsForFile reports whether text, which the method Text has returned, is a
-// fallback for a file that m shares, or only repeats the file's address. A
+// fallback for files that m shares, or only repeats a file's address. A
 // location is no file, although apps share it in the same way ("geo:…").
 func (m *Message) StandsForFile(text string) bool {
+	if !m.File || m.Encrypted || m.spoiler {
+		return false
+	}
 	text = strings.TrimSpace(text)
 	isAddress := strings.Contains(text, "://") && text == strings.TrimSpace(m.fileAddress)
-	return m.File && !m.Encrypted && !m.spoiler && (m.bodyIsFallback || isAddress)
+	caption, addresses := m.splitCaption()
+	return m.bodyIsFallback || isAddress || caption == "" && addresses != ""
 }
 
-// isQuoted reports whether the code point n of the body is part of a quotation.
-func (m *Message) isQuoted(n int) bool {
-	for _, q := range m.quotations[:m.numQuotations] {
-		if 0 <= q.start && q.start <= n && n < q.end {
-			return true
-		}
+// splitCaption returns the text beside the marked addresses of files, and these
+// addresses. Both are empty if no address is marked.
+func (m *Message) splitCaption() (caption, addresses string) {
+	if !m.File || len(m.addresses) == 0 {
+		return "", ""
 	}
-	return false
+	parts := m.addresses
+	// In a correction, Fluux counts the units of UTF-16 (Chat.ts,
+	// sendCorrection). Its only address is ASCII, and ends the body.
+	runes := []rune(m.body)
+	if s := parts[0]; s.end == len(utf16.Encode(runes)) && len(parts) == 1 {
+		parts = []span{{s.start - (s.end - len(runes)), len(runes)}}
+	}
+	caption, addresses = m.splitBody(parts)
+	if !strings.Contains(addresses, "://") { // such as a location
+		return "", ""
+	}
+	return strings.TrimSpace(caption), addresses
 }
 
-// unquotedBody returns the body without the quotation of a reply.
-func (m *Message) unquotedBody() string {
-	if m.numQuotations == 0 || m.body == "" {
-		return m.body
+// splitBody returns the text outside and inside the given parts of the body.
+// Neither contains the quotation of a reply.
+func (m *Message) splitBody(parts []span) (outside, inside string) {
+	if m.numQuotations == 0 && len(parts) == 0 {
+		return m.body, ""
 	}
-	var b strings.Builder
+	var out, in strings.Builder
 	n := 0
+	contains := func(s span) bool { return s.has(n) }
 	for _, r := range m.body {
-		if !m.isQuoted(n) {
-			b.WriteRune(r)
+		switch {
+		case slices.ContainsFunc(m.quotations[:m.numQuotations], contains):
+		case slices.ContainsFunc(parts, contains):
+			in.WriteRune(r)
+		default:
+			out.WriteRune(r)
 		}
 		n++
 	}
-	return b.String()
+	return out.String(), in.String()
 }
 
 // Shown returns the stanza that a payload with room for only one describes, or

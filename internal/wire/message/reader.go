@@ -889,18 +889,23 @@ func (m *Message) readMentionInSpan(r *stanzaxml.Reader) {
 // body.
 func (m *Message) readFallback(r *stanzaxml.Reader) {
 	ns := r.SharedAttr("for")
+	isForFile := ns == nsOOB || ns == nsSFS || ns == nsSIMS
 	var start, end string
 	for range r.Children {
-		if r.Local == "body" {
-			start = r.SharedAttr("start")
-			end = r.SharedAttr("end")
+		if r.Local != "body" {
+			continue
+		}
+		start = r.SharedAttr("start")
+		end = r.SharedAttr("end")
+		if isForFile && end != "" && len(m.addresses) < maxAddresses {
+			m.addresses = append(m.addresses, parseSpan(start, end))
 		}
 	}
 	switch {
 	case start == "" && end == "":
 		m.bodyIsFallback = m.bodyIsFallback || hasFallbackFor(ns)
 	case ns == nsReply && m.numQuotations < len(m.quotations):
-		m.quotations[m.numQuotations] = span{bodyPosition(cmp.Or(start, "0")), bodyPosition(end)}
+		m.quotations[m.numQuotations] = parseSpan(start, end)
 		m.numQuotations++
 	}
 }
@@ -917,6 +922,11 @@ func hasFallbackFor(ns string) bool {
 		return true
 	}
 	return isKnownEncryption(ns)
+}
+
+// parseSpan returns the range of a <fallback/> with the given attributes.
+func parseSpan(start, end string) span {
+	return span{bodyPosition(cmp.Or(start, "0")), bodyPosition(end)}
 }
 
 // bodyPosition parses a position in a body. If s is invalid, it returns -1.
