@@ -88,6 +88,7 @@ func TestKinds(t *testing.T) {
 		{"a location", strings.ReplaceAll(photo, photoURL, "geo:45,11"), "text geo:45,11"},
 		{"a spoiler", photo + spoiler, "text The end"},
 		{"a spoiler with a fallback", photo + fallback + spoiler, "file The end"},
+		{"an answer", "<body>&gt; Where?\nHere</body>", "text Here"},
 		{"a text like ours", `<body>Sent a file</body>`, "text Sent a file"},
 		{"OMEMO", omemo, "encrypted [New Message!]"},
 		{"an invitation", invite, "invitation [Invites you to a room]"},

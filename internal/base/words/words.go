@@ -4,6 +4,7 @@ package words
 import (
 	"crypto/sha256"
 	"strconv"
+	"strings"
 	"unicode/utf8"
 )
 
@@ -27,6 +28,27 @@ func Prefix(s string, n int) string {
 		n--
 	}
 	return s[:n]
+}
+
+// Answer returns text without the quoted lines at its start, which would fill a
+// banner. A text that has nothing else stays whole. So does a line such as
+// ">_<", which has no space after its signs.
+//
+// Limit: A message's text ends at MaxText, so a longer quotation stays.
+func Answer(text string) string {
+	if !strings.HasPrefix(text, ">") {
+		return text
+	}
+	start := 0
+	for line := range strings.Lines(text) {
+		rest := strings.TrimLeft(line, ">")
+		isQuoted := rest != line && strings.HasPrefix(rest, " ")
+		if !isQuoted && strings.TrimSpace(rest) != "" {
+			return text[start:]
+		}
+		start += len(line)
+	}
+	return text
 }
 
 // Abbreviate removes the middle of a name that has more than n characters.

@@ -702,6 +702,26 @@ func TestEncryptedPayloadOfReply(t *testing.T) {
 	assert.Equal(t, "I agree.", payload["message"])
 }
 
+// Each banner begins with the answer. A client of Push 2.0 gets a message to
+// store, so its text stays whole.
+func TestQuotedLinesAreNotShown(t *testing.T) {
+	st := stanzaWithXML(t, "m1", "<body>&gt; Where?\nHere</body>")
+	assert.Equal(t, "> Where?\nHere", st.Body)
+
+	a := newTold(t, &Policy{IncludeBody: true, CarryStanzas: true}, registered("phone")...)
+	a.raiseLater(Offline{Account: juliet, Stanza: st})
+	n := a.begin()
+	assert.Equal(t, "Here", n.Body)
+	assert.Equal(t, "Here", n.Carried[0].Stanza.Body)
+
+	payload, _ := unsealed(t, sealing(st).AppendStanza(nil, "example.com", "1"))
+	assert.Equal(t, "Here", payload["message"])
+
+	a = newToldWithContent(t)
+	a.raiseLater(Offline{Account: juliet, Stanza: st})
+	assert.Equal(t, st.Body, a.begin().Carried[0].Stanza.Body)
+}
+
 // TestPendingSubscriptions checks that both encodings contain the number of
 // subscription requests, if the host counts them.
 func TestPendingSubscriptions(t *testing.T) {
