@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -439,6 +440,39 @@ func TestBusinessRules(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A device whose push service keeps failing is tried for 30 days (rule R12).
+// Its status must promise no later try.
+func TestNoTryIsPlannedAfterThirtyDays(t *testing.T) {
+	const month = 30 * 24 * time.Hour
+	broken := push.PublisherFunc(func(context.Context, *push.Notification) error {
+		return &push.ReplyError{Type: "cancel", Condition: "internal-server-error"}
+	})
+	synctest.Test(t, func(t *testing.T) {
+		engine, err := push.New(push.Config{
+			Host: "example.com", Store: push.NewMemoryStore(), Publisher: broken,
+		})
+		require.NoError(t, err)
+		defer engine.Close(t.Context())
+		_, err = engine.Handle(t.Context(), push.PushEnable{Session: onPhone, Key: phone})
+		require.NoError(t, err)
+
+		var latest time.Duration // from the disabling to a planned try
+		for end := time.Now().Add(2 * month); time.Now().Before(end); {
+			text := push.Stanza{From: "romeo@example.net/orchard", Class: push.ClassImportant}
+			_, err = engine.Handle(t.Context(), push.Offline{Account: juliet, Stanza: text})
+			require.NoError(t, err)
+			synctest.Sleep(3 * time.Hour)
+			status, err := engine.Inspect(t.Context(), juliet)
+			require.NoError(t, err)
+			if r := status.Registrations[0]; !r.RetryFrom.IsZero() {
+				latest = max(latest, r.RetryFrom.Sub(r.Health.Disabled))
+			}
+		}
+		assert.Less(t, latest, month)
+		assert.Greater(t, latest, month-24*time.Hour)
+	})
 }
 
 // verdicts holds the outcome of an event for each device.

@@ -216,6 +216,16 @@ func TestFileByHand(t *testing.T) {
 	}
 }
 
+// A worker must not replace the text of a host's own call.
+func TestOwnTextOfCallIsNotStock(t *testing.T) {
+	withWebClient(t, push.Policy{}, func(t *testing.T, c *webClient) {
+		call := push.Stanza{From: romeo, Class: push.ClassUrgent, Body: "Front door"}
+		_, err := c.engine.Handle(t.Context(), push.Offline{Account: phone.Account, Stanza: call})
+		require.NoError(t, err)
+		assert.Equal(t, "call Front door", described(c.lastAfter(time.Minute)))
+	})
+}
+
 // TestHiddenMessagesLookAlike checks that the kind does not tell what the text
 // would have told, also after a restart that keeps no texts.
 func TestHiddenMessagesLookAlike(t *testing.T) {
@@ -226,14 +236,16 @@ func TestHiddenMessagesLookAlike(t *testing.T) {
 			assert.Equal(t, "unknown [New Message!]", described(c.lastAfter(time.Minute)))
 		})
 	}
-	cfg := push.Config{Store: push.NewMemoryStore()}
-	withRequest(t, cfg, hidingText, func(t *testing.T, c *webClient) {
-		c.serviceFails()
-		c.hears("paris", photo)
-		c.restart(cfg)
-		c.serviceAnswers()
-		assert.Equal(t, "unknown [New Message!]", described(c.lastAfter(time.Hour)))
-	})
+	for _, content := range []string{text, omemo, photo} {
+		cfg := push.Config{Store: push.NewMemoryStore()}
+		withRequest(t, cfg, hidingText, func(t *testing.T, c *webClient) {
+			c.serviceFails()
+			c.hears("paris", content)
+			c.restart(cfg)
+			c.serviceAnswers()
+			assert.Equal(t, "unknown [New Message!]", described(c.lastAfter(time.Hour)))
+		})
+	}
 }
 
 // TestEachSummaryHasItsTime lets three messages of two chats wait for hours.

@@ -98,6 +98,13 @@ func TestHideFindsTokenOfAnyLengthInRow(t *testing.T) {
 	}
 }
 
+// Only a resource that is no longer than a UUID stays.
+func TestHideFindsTokenInPlaceOfResource(t *testing.T) {
+	for n := 37; n <= len(ofApple); n++ {
+		assert.NotContains(t, Hide("juliet@example.com/"+ofApple[:n]), ofApple[24:32], n)
+	}
+}
+
 func TestFindAddress(t *testing.T) {
 	const juliet = "juliet@example.com"
 	for text, want := range map[string]string{

@@ -29,3 +29,11 @@ func TestAddressBesideCaptionIsHidden(t *testing.T) {
 	assert.Equal(t, "Look", shown)
 	assert.Equal(t, address, hidden)
 }
+
+func TestEncryptedMessageIsNoFile(t *testing.T) {
+	const photo = `<body>` + address + `</body>` + file
+	const omemo = `<encrypted xmlns="eu.siacs.conversations.axolotl">` +
+		`<header sid="1"/><payload>AAAA</payload></encrypted>`
+	assert.True(t, read(t, photo).StandsForFile(address))
+	assert.False(t, read(t, photo+omemo).StandsForFile(address))
+}
