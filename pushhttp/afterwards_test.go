@@ -423,7 +423,8 @@ func TestEachErrorTextStandsAtItsUser(t *testing.T) {
 			parts := regexp.MustCompile(`user\d@`).Split(section, -1)
 			require.Len(s.t, parts, 3)
 			for i, want := range append([]string{""}, texts...) {
-				assert.Equal(s.t, want, regexp.MustCompile(`bad (token|topic)`).FindString(parts[i]))
+				got := regexp.MustCompile(`bad (token|topic)`).FindString(parts[i])
+				assert.Equal(s.t, want, got)
 			}
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/base/detail"
 	"github.com/xmpp-push/push/internal/operator/metrics"
 	"github.com/xmpp-push/push/trace"
 )
@@ -108,7 +109,8 @@ func (a *accountInfo) findings(yield func(finding) bool) {
 func (f *delivery) describeProblem() string {
 	switch w, _ := f.outcome(); {
 	case w.mark.trouble():
-		return f.of.label() + " missed: " + f.label() + inBrackets(f.cause).String()
+		cause := inBrackets(detail.Condition(f.cause))
+		return f.of.label() + " missed: " + f.label() + cause.String()
 	case f.lateness() > 0:
 		return f.of.label() + ": " + roundedSpan(f.lateness()) + " late"
 	}

@@ -281,7 +281,7 @@ func TestConnectedUserOfFullHistoryHasNoProblem(t *testing.T) {
 func TestTroubleSelectsProblems(t *testing.T) {
 	const (
 		user    = `"user":"juliet@example.com"`
-		enable  = `{"at":0,"type":"push-enable",` + user + `,"service":"push.example.net","node":"n"}`
+		enable  = `{"at":0,"type":"push-enable",` + user + "," + phoneKey + "}"
 		message = `{"at":1000,"type":"offline",` + user + `,"stanza":{"id":"m1",` +
 			`"xml":"<message from='romeo@example.net'><body>x</body></message>"}`
 		config = `{"type":"config","host":"example.com"`
@@ -313,7 +313,7 @@ func TestTroubleInLongRecording(t *testing.T) {
 	const (
 		config = `{"type":"config","host":"example.com","replies":"recorded","started":%d}` + "\n"
 		event  = `{"at":%d,"number":%d,"type":"offline","user":"u%d@example.com",` +
-			`"stanza":{"id":"m%[1]d","xml":"<message from='romeo@example.net'>%[4]s</message>"}}` + "\n"
+			`"stanza":{"id":"m%[1]d","xml":"<message from='a@example.net'>%[4]s</message>"}}` + "\n"
 		events = batchSize / 2
 	)
 	var b strings.Builder
