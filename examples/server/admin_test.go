@@ -92,6 +92,23 @@ func TestAdminPasswordWithoutDataFolder(t *testing.T) {
 	assert.NoDirExists(t, filepath.Dir(p.file))
 }
 
+// The certificate that a server creates for its data folder is not the
+// operator's.
+func TestLocalInspectorNeedsNoLogin(t *testing.T) {
+	told, stop := started(t, "-data", t.TempDir(), "-inspect", "127.0.0.1:0")
+	defer stop()
+	url, _, _ := strings.Cut(told["inspector"], " ")
+	assertOpensWithoutLogin(t, url)
+}
+
+func assertOpensWithoutLogin(t *testing.T, url string) {
+	t.Helper()
+	reply, err := http.Get(url)
+	require.NoError(t, err)
+	reply.Body.Close()
+	assert.Equal(t, http.StatusOK, reply.StatusCode)
+}
+
 func TestWhichServerIsPublic(t *testing.T) {
 	for args, want := range map[string]bool{
 		"":                           false,

@@ -185,6 +185,7 @@ func TestAfterDemo(t *testing.T) {
 		done <- serveAfterDemo(ctx, &out, "-c2s", "127.0.0.1:0", "-upload", "127.0.0.1:0")
 	}()
 	port := out.waitFor(t, `/connect romeo@localhost server 127\.0\.0\.1 port (\d+)`)
+	assertOpensWithoutLogin(t, out.waitFor(t, `inspector +(http://\S+)`))
 	// The inspector shows both.
 	out.waitFor(t, `(restarted), and that account has a new phone`)
 	romeo, err := peer.Connect(dialTCP(t, "127.0.0.1:"+port),
