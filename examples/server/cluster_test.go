@@ -123,6 +123,39 @@ func (w *world) move(c *peer.Client, to *world) {
 	require.True(w.t, to.srv.accountNamed("juliet").adoptSession(received))
 }
 
+// A node can restart before the client has acknowledged the stanzas that have
+// moved to it. The client resumes its session, and so does not ask the archive.
+func TestMovedQueueOutlastsRestart(t *testing.T) {
+	onDisk(t, func(next *world, dir string) {
+		start := func() {
+			next.restart(dir, "juliet:pw", "romeo:pw")
+			var err error
+			next.svc, err = peer.ConnectService(pipe(next.srv.ServeComponent), pushDomain, "secret")
+			next.ok(err)
+		}
+		start()
+		first := newWorld(next.t, 2)
+		phone := first.connect("juliet", "phone")
+		first.ok(phone.EnablePush(first.ctx(), pushDomain, "n1", ""))
+		first.drop(phone)
+		romeo := first.connect("romeo", "balcony")
+		settle()
+		sent := time.Now()
+		romeo.Chat("juliet@localhost", "Good night")
+		first.published(2*time.Minute, "n1 alert")
+		first.move(phone, next)
+
+		start()
+		phone = next.resume(phone)
+		defer phone.Close()
+		assert.WithinDuration(next.t, sent, next.timeOfNextText(phone), time.Second)
+		next.published(time.Minute)
+		var left int
+		next.ok(next.srv.db.ReadValue(&left, "SELECT count(*) FROM message"))
+		assert.Zero(next.t, left, "an acknowledged message stays stored")
+	})
+}
+
 // Stanzas that were held back move with their session. They do not wake the
 // phone, and do not follow a newer one.
 func TestMoveKeepsHeldStanzas(t *testing.T) {
