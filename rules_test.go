@@ -459,11 +459,11 @@ func TestNoTryIsPlannedAfterThirtyDays(t *testing.T) {
 		require.NoError(t, err)
 
 		var latest time.Duration // from the disabling to a planned try
-		for end := time.Now().Add(2 * month); time.Now().Before(end); {
+		for end := time.Now().Add(month + month/4); time.Now().Before(end); {
 			text := push.Stanza{From: "romeo@example.net/orchard", Class: push.ClassImportant}
 			_, err = engine.Handle(t.Context(), push.Offline{Account: juliet, Stanza: text})
 			require.NoError(t, err)
-			synctest.Sleep(3 * time.Hour)
+			synctest.Sleep(time.Hour)
 			status, err := engine.Inspect(t.Context(), juliet)
 			require.NoError(t, err)
 			if r := status.Registrations[0]; !r.RetryFrom.IsZero() {
