@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/test/odd"
+	"github.com/xmpp-push/push/internal/test/oddity"
 	"github.com/xmpp-push/push/internal/test/testenv"
 )
 
@@ -13,6 +13,6 @@ func TestOddStanzasAreRestored(t *testing.T) {
 	testenv.Slow(t)
 	const seed = 1 // with texts, which are then stored too
 	backends(t, func(t *testing.T, d database) {
-		odd.Play(t, seed, func(t *testing.T) push.Store { return d.fast().open(t, nil) })
+		oddity.Play(t, seed, func(t *testing.T) push.Store { return d.fast().open(t, nil) })
 	})
 }

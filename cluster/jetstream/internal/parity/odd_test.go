@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/xmpp-push/push"
-	"github.com/xmpp-push/push/internal/test/odd"
+	"github.com/xmpp-push/push/internal/test/oddity"
 	"github.com/xmpp-push/push/internal/test/testenv"
 	"github.com/xmpp-push/push/pushhost"
 )
@@ -17,7 +17,10 @@ func TestOddStanzasSilenceNoOther(t *testing.T) {
 	testenv.Long(t)
 	for _, withTexts := range []bool{false, true} {
 		t.Run(fmt.Sprint("texts ", withTexts), func(t *testing.T) {
-			lists := slices.Concat(odd.Stanzas(t, 0), odd.Stanzas(t, 1), odd.Stanzas(t, 2))
+			var lists [][]string
+			for seed := range 3 {
+				lists = append(lists, oddity.Stanzas(t, seed)...)
+			}
 			both(t, func(w *world) {
 				host := w.startHost(push.Config{Policy: push.Policy{
 					CarryStanzas: true, MinInterval: -1,
@@ -26,7 +29,7 @@ func TestOddStanzasSilenceNoOther(t *testing.T) {
 				accounts := users(len(lists))
 				w.enable(accounts...)
 				for i, account := range accounts {
-					for j, stanza := range append(slices.Clone(lists[i]), odd.Ordinary("paris")) {
+					for j, stanza := range append(lists[i], oddity.Ordinary("paris")) {
 						stanza = strings.ReplaceAll(stanza, "USER", account)
 						host.Message(account, fmt.Sprint(j), pushhost.XML(stanza))
 					}

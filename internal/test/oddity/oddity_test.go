@@ -1,4 +1,4 @@
-package odd
+package oddity
 
 import (
 	"fmt"

@@ -1,7 +1,7 @@
-// Package odd checks that no stanza silences another. Whatever well-formed
+// Package oddity checks that no stanza silences another. Whatever well-formed
 // stanza somebody sends to a user, the next ordinary message alerts each kind
 // of device, and her account is stored and restored whole.
-package odd
+package oddity
 
 import (
 	"context"
