@@ -145,6 +145,10 @@ func TestSnikketFetchesAllLines(t *testing.T) {
 		second := s.fetch(phone, room, with+paging(`<max>150</max><after>`+first.last+`</after>`))
 		assert.True(t, second.isComplete)
 		assert.Len(t, append(first.texts, second.texts...), 120)
+
+		newest := s.fetch(phone, room, paging(`<max>1</max><before/>`))
+		assert.False(t, newest.isComplete)
+		assert.Empty(t, newest.count, "opening a chat must not read the whole archive")
 	})
 }
 

@@ -102,9 +102,9 @@ func (d *Database) Query(iq xmpp.Element) (stanzas [][]byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	// Snikket for iOS asks for a further page only after a count. Counting
-	// reads the whole archive, so the last page does without.
-	if !page.IsComplete {
+	// Snikket for iOS asks for a later page only after a count. Counting reads
+	// the whole archive, so the last page and a backward query do without.
+	if !page.IsComplete && q.Before == nil {
 		count := d.db.QueryRow(`SELECT count(*) FROM archive WHERE `+filter, args...)
 		if err := count.Scan(&page.Count); err != nil {
 			return nil, err
