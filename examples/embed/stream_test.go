@@ -133,14 +133,14 @@ func TestLossWithinStanzaKeepsSession(t *testing.T) {
 }
 
 // Borogove and Conversations show a message without a <delay/> with the time of
-// its arrival.
+// its arrival. slixmpp 1.8 cannot read a stamp with nanoseconds.
 func TestResentMessagesHaveTheirTimes(t *testing.T) {
 	play(t, func(t *testing.T, s *story) {
 		want := make(map[string]string) // the stamps, by text
 		after := func(text string) {
 			synctest.Wait()
-			want[text] = time.Now().UTC().Format(time.RFC3339Nano)
-			time.Sleep(10 * time.Second)
+			want[text] = time.Now().UTC().Format("2006-01-02T15:04:05.999Z")
+			time.Sleep(10*time.Second + 1_234_567*time.Nanosecond)
 		}
 		s.phone().Close()
 		s.romeoWrites("waiting")

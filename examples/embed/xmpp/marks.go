@@ -55,5 +55,6 @@ func withDelay(message []byte, domain string, t time.Time) []byte {
 // delay returns the element with which a domain names a time (XEP-0203).
 func delay(domain string, t time.Time) string {
 	const format = `<delay xmlns="urn:xmpp:delay" from="%s" stamp="%s"/>`
+	t = t.Truncate(time.Millisecond) // slixmpp 1.8 cannot read nanoseconds
 	return fmt.Sprintf(format, domain, t.UTC().Format(time.RFC3339Nano))
 }
