@@ -183,3 +183,28 @@ func TestLateSessionMakesRoomAtTheLimit(t *testing.T) {
 		require.Equal(w, oldest.ID(), closed[0].Session)
 	})
 }
+
+// The server has stored both sessions with the phone's JID, and continues them
+// in either order.
+func TestLateSessionHidesNoGreeting(t *testing.T) {
+	for resumed := range 2 {
+		inWorld(t, push.Config{}, func(w *world) {
+			w.phone("tablet").Close()
+			states := [][]byte{w.login("phone").State(), w.login("phone").State()}
+			require.NoError(w, w.Close(w.Context()))
+			w.start()
+			var both []*pushhost.Session
+			for _, state := range states {
+				both = append(both, w.continuePhone(state, 0))
+			}
+			phone := both[resumed]
+			phone.Resumed(0)
+			join(phone, "juliet")
+			m := el(`<message type="groupchat" from=%q to="%s/phone"><body>Hi</body></message>`,
+				room, juliet)
+			w.Message(juliet, "", m)
+			phone.ToClient(m)
+			w.want()
+		})
+	}
+}
