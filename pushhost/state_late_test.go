@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/xmpp-push/push"
+	"github.com/xmpp-push/push/internal/test/double"
 	"github.com/xmpp-push/push/pushhost"
 )
 
@@ -16,8 +17,9 @@ import (
 // A lateWorld has restarted, and has not continued the phone's session yet.
 type lateWorld struct {
 	*world
-	state []byte
-	app   pushhost.Client // of the next login
+	state        []byte
+	wasConnected bool            // when the state was stored
+	app          pushhost.Client // of the next login
 }
 
 // inLateWorld runs a test for both ways in which two sessions show one device,
@@ -27,7 +29,7 @@ func inLateWorld(t *testing.T, test func(w lateWorld)) {
 		for _, connected := range []bool{false, true} {
 			t.Run(fmt.Sprintf("id=%s,connected=%v", id, connected), func(t *testing.T) {
 				inWorld(t, push.Config{}, func(base *world) {
-					w := lateWorld{world: base}
+					w := lateWorld{world: base, wasConnected: connected}
 					w.app = pushhost.Client{JID: juliet + "/phone", ID: id}
 					old := w.openApp()
 					if !connected {
@@ -88,13 +90,39 @@ func TestLateSessionLeavesOpenAppQuiet(t *testing.T) {
 	})
 }
 
+// For the remaining case, see TestLateSleeperWithOtherResourceIsQuiet.
 func TestLateSessionRingsForItsQueue(t *testing.T) {
 	inLateWorld(t, func(w lateWorld) {
 		live := w.openApp()
 		stored := w.continueStored(alertOfBot("Door open"))
-		w.want("phone")
+		if w.wasConnected || w.app.JID == juliet+"/phone" {
+			w.want("phone")
+		}
 		w.chat("1", live, stored)
 		live.FromClient(ack(1))
+		time.Sleep(time.Minute)
+		w.want()
+	})
+}
+
+// The phone has rung, and its app has fetched the message with another
+// resource. The new process knows nothing of the ring, as after a kill.
+func TestLateSleeperWithOtherResourceIsQuiet(t *testing.T) {
+	inWorld(t, push.Config{Store: double.WithoutKeeper()}, func(base *world) {
+		w := lateWorld{world: base, app: pushhost.Client{JID: juliet + "/phone", ID: "app"}}
+		old := w.openApp()
+		old.Disconnected()
+		m := w.chat("1", old)
+		w.want("phone")
+		w.state = old.State()
+		require.NoError(w, w.Close(w.Context()))
+		w.start()
+
+		w.app.JID = juliet + "/new"
+		live := w.openApp()
+		live.ToClient(result("", "1", m))
+		live.FromClient(ack(1))
+		w.continueStored(m)
 		time.Sleep(time.Minute)
 		w.want()
 	})
