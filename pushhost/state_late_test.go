@@ -1,7 +1,10 @@
 package pushhost_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -235,4 +238,34 @@ func TestLateSessionHidesNoGreeting(t *testing.T) {
 			w.want()
 		})
 	}
+}
+
+// The app logs in, and its stored session continues, before the registrations
+// can be read.
+func TestLateSessionWhileStoreIsDown(t *testing.T) {
+	var isDown atomic.Bool
+	store := double.NewStore(func(context.Context, string, string) error {
+		if isDown.Load() {
+			return errors.New("the database is down")
+		}
+		return nil
+	})
+	inWorld(t, push.Config{Store: store}, func(w *world) {
+		state := w.phone("phone").State()
+		require.NoError(w, w.Close(w.Context()))
+		isDown.Store(true)
+		w.start()
+		live := w.login("phone")
+		stored := w.continuePhone(state, 0)
+		time.Sleep(time.Minute)
+		isDown.Store(false)
+		time.Sleep(time.Minute)
+		w.chat("1", live, stored)
+		live.FromClient(ack(1))
+		time.Sleep(time.Minute)
+		w.want()
+		live.Disconnected()
+		w.chat("2", live, stored)
+		w.want("phone")
+	})
 }
