@@ -28,22 +28,22 @@ func BenchmarkAcknowledge(b *testing.B) {
 			require.NoError(b, err)
 			defer db.Close()
 			archived := 0
-			archive := func(n int) (messages [][]byte) {
+			archive := func(n int) (queue xmpp.Queue) {
 				for range n {
 					archived++
 					id := fmt.Sprintf("%026d", archived)
 					withID := pushhost.AddStanzaID(message, juliet, id)
 					require.NoError(b, db.Archive(juliet, id, withID))
-					messages = append(messages, withID)
+					queue.Add(withID)
 				}
-				return messages
+				return queue
 			}
 			archive(waiting - 100)
 			for b.Loop() {
 				b.StopTimer()
-				received := archive(100)
+				queue := archive(100)
 				b.StartTimer()
-				db.Confirm(juliet, received)
+				db.Confirm(juliet, queue.Remove(100))
 			}
 		})
 	}

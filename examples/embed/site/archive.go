@@ -41,10 +41,10 @@ func (d *Database) Archive(owner, id string, message []byte) error {
 }
 
 // Waiting returns the oldest messages that wait for a client of an account.
-// It leaves out those that are among the queued stanzas.
-func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, err error) {
+// It leaves out those whose IDs are among the queued ones.
+func (d *Database) Waiting(account string, queued []string) (messages [][]byte, err error) {
 	const where = `owner = ? AND waits AND id NOT IN ` + listed + ` ORDER BY number`
-	page, err := d.find(maxWaiting, where, account, list(xmpp.ArchiveIDs(queued)))
+	page, err := d.find(maxWaiting, where, account, list(queued))
 	if err != nil {
 		return nil, err
 	}
@@ -54,13 +54,13 @@ func (d *Database) Waiting(account string, queued [][]byte) (messages [][]byte, 
 	return messages, nil
 }
 
-// Confirm ends the wait of the messages among the stanzas that a client of an
-// account has received. That includes the results of a query. If Confirm fails,
-// the next login only gets these messages again.
-func (d *Database) Confirm(account string, received [][]byte) {
+// Confirm ends the wait of the messages with the given IDs, which a client of
+// an account has received. If Confirm fails, the next login only gets these
+// messages again.
+func (d *Database) Confirm(account string, received []string) {
 	// The plus sign keeps SQLite from going through all of the owner's rows.
 	const update = `UPDATE archive SET waits = false WHERE +owner = ? AND waits AND id IN ` + listed
-	if _, err := d.db.Exec(update, account, list(xmpp.ArchiveIDs(received))); err != nil {
+	if _, err := d.db.Exec(update, account, list(received)); err != nil {
 		log.Printf("%s can get a message twice: %v", account, err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 // of the sender, and each field gets the last child of its name.
 type marks struct {
 	XMLName  xml.Name `xml:"message"`
+	To       string   `xml:"to,attr"`
 	StanzaID mark     `xml:"urn:xmpp:sid:0 stanza-id"`
 	Result   mark     `xml:"urn:xmpp:mam:2 result"`
 	Delay    mark     `xml:"urn:xmpp:delay delay"`
@@ -23,27 +24,28 @@ type mark struct {
 	From string `xml:"from,attr"`
 }
 
-// ArchiveIDs returns the IDs of the archived messages among stanzas, including
-// the results of queries. A message that is not archived can add an ID of its
-// sender's choice.
-func ArchiveIDs(stanzas [][]byte) (ids []string) {
-	for _, stanza := range stanzas {
-		var m marks
-		_ = xml.Unmarshal(stanza, &m) // other stanzas have no marks
-		if id := cmp.Or(m.StanzaID.ID, m.Result.ID); id != "" {
-			ids = append(ids, id)
-		}
-	}
-	return ids
+// A note has what a Queue knows about one of its stanzas, so that a backlog
+// need not be parsed again.
+type note struct {
+	// ID is that of the archived message, also in the result of a query. A
+	// message that is not archived can have an ID of its sender's choice.
+	ID string
+	// Time is when the message was queued. It is zero for other stanzas, and
+	// for a query's result or a waiting message, which already have their time.
+	Time time.Time
 }
 
-// needsDelay reports whether a stanza is a message that lacks its time. A
-// query's result has that inside, and a message that has waited has it from
-// the domain.
-func needsDelay(stanza []byte, domain string) bool {
+// noteOf returns the note for a stanza that is queued at the given time.
+func noteOf(stanza []byte, queued time.Time) note {
 	var m marks
-	err := xml.Unmarshal(stanza, &m)
-	return err == nil && m.Result.ID == "" && m.Delay.From != domain
+	if err := xml.Unmarshal(stanza, &m); err != nil { // it is no message
+		return note{}
+	}
+	n := note{ID: cmp.Or(m.StanzaID.ID, m.Result.ID)}
+	if m.Result.ID == "" && m.Delay.From != Domain(m.To) {
+		n.Time = queued
+	}
+	return n
 }
 
 // withDelay returns a copy of a message with the time at which a domain got it.
