@@ -192,16 +192,6 @@ func (w *Waiting) Replied(
 	return 0, false
 }
 
-// ByService returns, for each service, since when its oldest notification has
-// been waiting.
-func (w *Waiting) ByService() map[string]time.Time {
-	out := make(map[string]time.Time)
-	for service, n := range w.statusByService(w.Now()) {
-		out[service] = n.Since
-	}
-	return out
-}
-
 // statusByService returns the waiting notifications by service.
 func (w *Waiting) statusByService(now time.Time) map[string]Service {
 	t := tally{services: make(map[string]Service), accounts: make(map[[2]string]bool)}

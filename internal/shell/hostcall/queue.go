@@ -15,9 +15,6 @@ const (
 	// displaces the oldest one of its account, unless the account has fewer
 	// calls than the average.
 	maxPending = 1 << 16
-	// MaxQueued is the number of calls that a caller should add for an account
-	// without waiting for them.
-	MaxQueued = 256
 	// maxBarrierWait limits how long a barrier waits for earlier calls, because
 	// all accounts wait behind it.
 	maxBarrierWait = time.Second
