@@ -25,12 +25,14 @@ import (
 // A try that gets an error leads to the middle column again, and a dead token
 // ends the wait for a repair; see countError.
 //
-//	state              an alert                   a call or its end
-//	stateEnabled       is sent                    is sent
-//	stateAwaitsRepair  waits for the next try     is sent
-//	stateGivenUp       is dropped                 is dropped
-//	stateResting       is sent if a try is due    is sent if a try is due
-//	stateDeviceBack    is the one try             is the one try
+//	state              an alert          a call or its end  a repeat
+//	stateEnabled       is sent           is sent            is sent
+//	stateAwaitsRepair  waits for a try   is sent            is sent within a try
+//	stateGivenUp       is dropped        is dropped         is dropped
+//	stateResting       needs a due try   needs a due try    is sent
+//	stateDeviceBack    is the one try    is the one try     is sent
+//
+// A repeat follows a failed publish, and uses up no further try.
 type tryState uint8
 
 const (
@@ -91,10 +93,10 @@ func laterOf(a, b time.Time) time.Time {
 // Store has, because the account can leave memory between two tries.
 func (a *accountState) nextRepairTry(h Health) time.Time {
 	const maxCount = 10_000 // far beyond maxRepairTime, and no overflow
-	errors := min(h.Errors, maxCount)
-	tries := max(errors-a.maxErrors(h), 0)
+	counted := min(h.Errors, maxCount)
+	tries := max(counted-a.maxErrors(h), 0)
 	growth := time.Duration(tries*tries) * 5 * time.Minute
-	return h.Failing.Add(time.Duration(errors)*countEvery + growth)
+	return h.Failing.Add(time.Duration(counted)*countEvery + growth)
 }
 
 // nextRepair returns the time for which the alerts of r wait, or zero if r does
@@ -116,8 +118,7 @@ const (
 	tryForbidden                // nothing must be sent
 )
 
-// kindOfTry returns the kind of the next publish of r. A try that has begun is
-// repeated without a pause, unless r was given up meanwhile.
+// kindOfTry returns the kind of the next publish of r, by the table above.
 func (a *accountState) kindOfTry(r *registration, now time.Time) tryKind {
 	switch plan := a.planOf(r, now); {
 	case plan.state == stateGivenUp:
