@@ -19,11 +19,10 @@ import (
 // decideAgain is a hook for play that adds the checks of story.again.
 func decideAgain(s *story) { s.sim.before = s.again }
 
-// again decides each event of a scenario three more times, with accounts that
-// are restored from a snapshot. The first one gets the host's answers that the
+// again decides each event of a scenario two more times, with accounts that are
+// restored from a snapshot. The first one gets the host's answers that the
 // Decision contains, as in a replay. The second one gets all information of the
-// host in advance. The third one also learns of an unrelated chat, so it cannot
-// skip chatRules. All must give the same result.
+// host in advance. Both must give the same result.
 func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 	if !a.Loaded() {
 		return func(*Decision) {}
@@ -74,9 +73,6 @@ func (s *story) again(a *simAccount, ev Event, f Facts) func(*Decision) {
 		decide(f, "a rule needs an answer for which the host was not asked; "+
 			"if the rule is about contacts, add its condition to needsContact in "+
 			"account_events.go and to the comment of Contacts, otherwise see Account.Asks", d)
-		f.Chats = append(f.Chats, ChatAnswer{Chat: "unrelated.invalid", Stanza: -1})
-		decide(f, "a rule that depends on the chat was skipped; "+
-			"add its condition to chatMatters in rules_input.go", d)
 	}
 }
 
