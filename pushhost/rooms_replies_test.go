@@ -87,7 +87,7 @@ func TestReplyToOwnLineIsReplayed(t *testing.T) {
 	require.Len(t, files, 1)
 	data, err := os.ReadFile(files[0])
 	require.NoError(t, err)
-	require.Contains(t, string(data), "urn:xmpp:reply:0")
+	require.Contains(t, string(data), `"Reply":`)
 	replay := trace.NewReplay(func(*trace.Line) {})
 	require.ErrorIs(t, replay.Run(trace.NewReader(bytes.NewReader(data))), io.EOF)
 	require.Zero(t, replay.Differences())

@@ -59,7 +59,13 @@ func decode(data []byte) (*lineIn, error) {
 		return nil, errNotText
 	}
 	l := new(lineIn)
-	if err := json.Unmarshal(data, l); err != nil {
+	err := json.Unmarshal(data, l)
+	// A newer format can be the cause of err, for example by a new setting.
+	if l.Format > currentFormat {
+		return nil, fmt.Errorf("the trace has format %d, but this version reads only up to "+
+			"format %d; use a newer version", l.Format, currentFormat)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("not a JSON object of the trace format: %w", explainJSON(err))
 	}
 	return l, nil

@@ -68,6 +68,10 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		`<result xmlns="urn:xmpp:mam:2"/>`,
 		`<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/>` +
 			`<delay xmlns="urn:xmpp:delay" stamp="2026-05-01T14:00:00.5Z"/>`,
+		`<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/>` +
+			`<delay xmlns="urn:xmpp:delay" stamp="2026-05-01T14:00:00+24:00"/>`,
+		`<propose xmlns="urn:xmpp:jingle-message:0" id="c1"/>` +
+			`<delay xmlns="urn:xmpp:delay" stamp="9999-12-31T23:59:59-01:00"/>`,
 		`<body>a</body><origin-id xmlns="urn:xmpp:sid:0" id="o1"/>`,
 		`<body>a</body><no-copy xmlns="urn:xmpp:hints"/>`,
 		`<body>a</body><mix xmlns="urn:xmpp:mix:core:1"><jid>romeo@example.net</jid></mix>`,
@@ -112,27 +116,14 @@ func FuzzStanzaRoundTrip(f *testing.F) {
 		if err != nil {
 			return
 		}
-		w := NewWriter(true)
-		out := w.stanza(&st)
-		data, err := json.Marshal(out)
+		data, err := json.Marshal(NewWriter(true).stanza(&st))
 		require.NoError(t, err)
 		back, err := NewReader(nil).stanza("", data)
-		require.NoError(t, err, *out.XML)
-		if st.Kind != push.KindMessage && st.Content != push.ContentNone {
-			assert.Equal(t, st, back, *out.XML)
-			return
+		require.NoError(t, err, "%s", data)
+		if st.Details != nil && st.Details.Call != nil {
+			st.Details.Call.Sent = st.Details.Call.Sent.UTC()
 		}
-		if st.Kind != push.KindMessage || st.Content == push.ContentSent && bareOf(st.From) == "" {
-			assert.Equal(t, st.Class, back.Class, *out.XML)
-			assert.Equal(t, st.Kind, back.Kind, *out.XML)
-			return
-		}
-		// For a carbon copy from another account, only the class is used.
-		if st.Content == push.ContentNone && st.Class > push.ClassPlain {
-			assert.Equal(t, st.Class, back.Class, *out.XML)
-			return
-		}
-		assert.Equal(t, st, back, *out.XML)
+		assert.Equal(t, st, back, "%s", data)
 	})
 }
 
@@ -145,13 +136,4 @@ func TestForgottenStanzaLeavesNewerOne(t *testing.T) {
 	seen.remove(seenID{"a@b", "m1"})
 	st, _ := seen.find("e@f", "m1")
 	assert.Equal(t, "second", st.MessageID)
-}
-
-func bareOf(s string) string {
-	for i := range s {
-		if s[i] == '/' {
-			return s[:i]
-		}
-	}
-	return s
 }

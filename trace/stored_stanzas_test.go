@@ -70,7 +70,10 @@ func storedStanzas() []push.Stanza {
 			ID: "removal", From: romeo, Content: push.ContentReactionRemoval,
 			Details: &push.Details{Target: "m1"},
 		},
-		{ID: "sent", From: "juliet@example.com/a", To: romeo, Body: "hi", Content: push.ContentSent},
+		{
+			ID: "sent", From: "juliet@example.com/a", To: romeo, Body: "hi",
+			Content: push.ContentSent,
+		},
 		{ID: "encrypted", From: romeo, Class: important, Content: push.ContentEncrypted},
 		{ID: "state", From: romeo, NoContent: true},
 		{ID: "presence", From: romeo, Kind: push.KindPresence},

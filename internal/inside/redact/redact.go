@@ -1,6 +1,7 @@
-// Package redact removes the texts of messages from events, for the log of a
-// cluster. It decides nothing. It keeps only the parts of a text that the rules
-// of package push read, so that the rules give the same verdicts.
+// Package redact removes the texts of messages from events, for recordings, the
+// inspector's history and the log of a cluster. It decides nothing. For that
+// log, it keeps the parts of a text that the rules of package push read, so
+// that the rules give the same verdicts.
 package redact
 
 import (
@@ -61,38 +62,71 @@ func Stanzas(ev push.Event, edit func(*push.Stanza)) push.Event {
 	}
 }
 
-// stanza removes the texts and the XML of st. Details.Hidden then shows that
-// there was a text, and contains a nickname of the user if the text did.
-func stanza(st *push.Stanza, account string, nicks Nicks) {
+// Texts removes the XML of st, and replaces each text that is not empty with
+// the result of standIn. Only this function knows which fields have texts.
+func Texts(st *push.Stanza, standIn func(text string) string) {
+	st.XML = ""
+	if st.Body != "" {
+		st.Body = standIn(st.Body)
+	}
+	if hidden := Hidden(st); hidden != "" {
+		SetHidden(st, standIn(hidden))
+	}
+}
+
+// Hidden returns Details.Hidden of st, or "" if st has no Details.
+func Hidden(st *push.Stanza) string {
+	if st.Details == nil {
+		return ""
+	}
+	return st.Details.Hidden
+}
+
+// SetHidden sets Details.Hidden of st. It changes a copy of the Details,
+// because stanzas can share them.
+func SetHidden(st *push.Stanza, text string) {
+	if text == Hidden(st) {
+		return
+	}
 	var d push.Details
 	if st.Details != nil {
 		d = *st.Details
 	}
-	// A snapshot redacts the stanzas of the log once more.
-	hasChecksum := isChecksum(d.Hidden) && (st.Body == "" || st.Body == removed)
-	text := st.Body
-	if d.Hidden != "" {
-		text += "\n" + d.Hidden
-	}
-	whole := *st
+	d.Hidden = text
+	st.Details = &d
+}
+
+// stanza removes the texts and the XML of st. Details.Hidden then shows that
+// there was a text, and contains a nickname of the user if the text did.
+func stanza(st *push.Stanza, account string, nicks Nicks) {
+	kept := hiddenInLog(st, account, nicks)
 	// For sent messages and headlines, the rules check whether there is a body.
+	body := ""
 	if st.Body != "" && (st.Content == push.ContentSent || st.Content == push.ContentHeadline) {
-		st.Body = removed
-	} else {
-		st.Body = ""
+		body = removed
 	}
-	st.XML = ""
-	if text == "" || hasChecksum {
-		return
+	Texts(st, func(string) string { return kept })
+	st.Body = body
+	SetHidden(st, kept) // even if only the body had a text
+}
+
+// hiddenInLog returns what Details.Hidden keeps of the texts of st.
+func hiddenInLog(st *push.Stanza, account string, nicks Nicks) string {
+	text, hidden := st.Body, Hidden(st)
+	// A snapshot redacts the stanzas of the log once more.
+	if isChecksum(hidden) && (text == "" || text == removed) {
+		return hidden
 	}
-	kept := keptOf(text, &whole, knownNicks(st, account, nicks))
-	if MayBeGreeting(st) {
-		kept = checksum(text)
+	if hidden != "" {
+		text += "\n" + hidden
 	}
-	if d.Hidden != kept {
-		d.Hidden = kept
-		st.Details = new(d)
+	switch {
+	case text == "":
+		return ""
+	case MayBeGreeting(st):
+		return checksum(text)
 	}
+	return keptOf(text, st, knownNicks(st, account, nicks))
 }
 
 // MayBeGreeting reports whether st is a headline or a server's own message. The

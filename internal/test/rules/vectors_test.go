@@ -89,9 +89,8 @@ type vectorStanza struct {
 	Held bool   `json:"held,omitempty"`
 
 	NotQueued bool `json:"not_queued,omitempty"`
-	// Archived and Upload are never written, because the XML shows them.
-	Archived bool `json:"archived,omitempty"`
-	Upload   bool `json:"upload,omitempty"`
+	// Fields are never written, because the XML shows them.
+	Fields json.RawMessage `json:"fields,omitempty"`
 }
 
 // outcome is a result of a line other than the Decision.
@@ -213,8 +212,7 @@ func (v *vectors) add(data []byte) *vector {
 	data = hiddenKeys.ReplaceAll(data, []byte(`"$1":"sixteen byte key"`))
 	in := json.NewDecoder(bytes.NewReader(data))
 	in.DisallowUnknownFields()
-	require.NoError(v.t, in.Decode(l), "write the stanza's content in trace/stanza.go, "+
-		"or add the field to the type vector:\n%s", data)
+	require.NoError(v.t, in.Decode(l), "add the field to the type vector:\n%s", data)
 	v.lines = append(v.lines, l)
 	return l
 }
@@ -224,10 +222,10 @@ func (v *vectors) event(a *simAccount, ev Event, d *Decision) {
 	if l.Until != nil {
 		*l.Until -= v.start.UnixMilli() - 1e12
 	}
-	// Use the original stanzas, because a trace contains only a part of them.
+	// Use the original stanzas, because other servers have their own parsers.
 	original := func(st *vectorStanza) {
-		st.XML, st.Archived = v.stamped(v.xml[a.name+" "+st.ID]), false
-		st.Upload = false
+		st.XML = v.stamped(v.xml[a.name+" "+st.ID])
+		st.Fields = nil
 	}
 	if l.Stanza != nil {
 		original(l.Stanza)
