@@ -42,17 +42,23 @@ func TestReplyIsShownBeforeLaterLine(t *testing.T) {
 }
 
 // A repeated stanza passes the rules about its chat before R11 silences it.
-func TestRepeatedLineAllocatesNothing(t *testing.T) {
+func TestRepeatedStanzaAllocatesNothing(t *testing.T) {
 	if testenv.Race {
 		t.Skip("the race detector allocates")
 	}
-	reply := roomLine(t, "m1", replyToJuliet)
-	device := Registration{Account: reply.Account, Key: key("n1")}
-	a := inside.NewAccount(reply.Account, nil, []Registration{device})
-	var d Decision
-	var ev Event = reply
-	a.Handle(ev, Facts{Now: newYear}, &d)
-	assert.Zero(t, testing.AllocsPerRun(100, func() { a.Handle(ev, Facts{Now: newYear}, &d) }))
-	assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason)
-	assert.Empty(t, d.Answers.Chats, "a new Decision would allocate them")
+	// Go joins short strings on the stack, so only a long domain shows that.
+	notice := Offline{
+		Account: "juliet@chat.house-of-capulet.verona.example.com",
+		Stanza:  Stanza{ID: "m1", From: "news.example.net", Class: ClassImportant},
+	}
+	for _, ev := range []Event{roomLine(t, "m1", replyToJuliet), notice} {
+		device := Registration{Account: ev.Subject().Account, Key: key("n1")}
+		a := inside.NewAccount(device.Account, nil, []Registration{device})
+		var d Decision
+		handle := func() { a.Handle(ev, Facts{Now: newYear}, &d) }
+		handle()
+		assert.Zero(t, testing.AllocsPerRun(100, handle), ev.Name())
+		assert.Equal(t, ReasonSeen, d.Verdicts[0].Reason)
+		assert.Empty(t, d.Answers.Chats, "a new Decision would allocate them")
+	}
 }
