@@ -234,6 +234,10 @@ func TestPingsCanOverlap(t *testing.T) {
 
 // BenchmarkConnection reports the heap and the stacks of an idle connection
 // without TLS. Its client has sent a message to itself, and answered a ping.
+//
+// The way Send needs less in all than mellium alone. Its goroutine waits in
+// Session.Serve, where the runtime shrinks its stack to 8 kB. In mellium's own
+// Serve, the stack stays at 16 kB.
 func BenchmarkConnection(b *testing.B) {
 	const clients = 1000
 	inUse := func() (m runtime.MemStats) {
