@@ -187,7 +187,7 @@ func (s *Session) delivered(st *push.Stanza) *missed {
 // hasSameContent reports whether two stanzas can be copies of one message.
 func hasSameContent(a, b *push.Stanza) bool {
 	return a.From == b.From && a.MessageID == b.MessageID &&
-		a.Content == b.Content && a.Body == b.Body
+		a.Content == b.Content && textOf(a) == textOf(b)
 }
 
 // A room sends a private message to each of the occupant's clients (XEP-0045
