@@ -96,3 +96,38 @@ func TestFilterNotNotifiedOmitsOwnMessages(t *testing.T) {
 		assert.NotRegexp(s.t, "own|/Juliet", fmt.Sprint(list.Events))
 	})
 }
+
+// The phone's connection dies unnoticed. The server waits for its
+// acknowledgement on purpose, and then notifies it at once.
+func TestWaitForAcknowledgementIsNoProblem(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		c := s.login("phone", "token")
+		manageStream(c)
+		s.write(c)
+		s.shows(userPage, "30 s late")
+		s.lacks(userPage, "was with the", "problem is with the")
+		s.lacks("accounts?only=trouble", juliet)
+	})
+}
+
+// The list only looks for the problems of the users that it shows.
+func TestSecondPageOfUsersHasProblems(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.write()
+		for i := range listRows {
+			s.enable(fmt.Sprint("user", i, "@example.com"), phone)
+		}
+		s.shows(fmt.Sprint("accounts?from=", listRows), juliet, "no device")
+		s.shows("accounts?only=trouble", juliet)
+		s.shows("accounts?q=missed", juliet)
+	})
+}
+
+func TestUnknownSessionIsNotCalledNoDevice(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.enable(juliet, phone)
+		id := push.SessionID{Account: juliet, ID: "never opened"}
+		s.raise(push.StanzaQueued{Session: id, Stanza: chat("m1", juliet)})
+		s.shows("accounts", "missed: "+MarkUndecided.Label())
+	})
+}

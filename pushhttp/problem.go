@@ -25,14 +25,15 @@ func (f *delivery) isProblem(now time.Time) bool {
 	case w.mark.trouble(), f.failures() != nil:
 		return true
 	case f.publish.accepted():
-		onPurpose := time.Duration(max(f.publish.due-f.notify.nanos, 0))
+		// This includes the time in which a connection could still confirm it.
+		onPurpose := time.Duration(max(f.publish.due-f.of.decided.UnixNano(), 0))
 		return f.of.alerts && f.lateness()-onPurpose >= lateAfter
 	}
 	return w.mark == MarkWaiting && f.status != nil && metrics.IsLate(f.status, now)
 }
 
 // missed reports whether the user needed a notification of m, but this server
-// knew no device of hers.
+// found no device of hers.
 func (m *message) missed() bool {
 	return len(m.deliveries) == 0 && m.alerts && m.nobodyWord().mark.trouble()
 }
@@ -94,8 +95,11 @@ func (a *accountInfo) findings(yield func(finding) bool) {
 		}
 	}
 	for _, m := range a.messages {
-		if m.missed() && !yield(finding{m.undelivered, m.at, m.label() + " missed: no device"}) {
-			return
+		if m.missed() {
+			text := m.label() + " missed: " + m.nobodyWord().mark.Label()
+			if !yield(finding{m.undelivered, m.at, text}) {
+				return
+			}
 		}
 		for _, f := range m.deliveries {
 			if f.isProblem(a.now) && !yield(finding{f.last, m.at, f.describeProblem()}) {
