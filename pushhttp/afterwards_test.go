@@ -430,6 +430,24 @@ func TestEachErrorTextStandsAtItsUser(t *testing.T) {
 	}
 }
 
+// The service puts an ID into each text, and the page lists only some users.
+func TestLargeIncidentKeepsItsTexts(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		for i := range maxHit + 10 {
+			account := fmt.Sprintf("user%03d@example.com", i)
+			s.replies.set(phone.Node, lostWith(fmt.Sprint("bad topic #", i)))
+			s.enable(account, phone)
+			s.storeOffline("m", account, time.Minute)
+		}
+		s.replies.set(phone.Node, nil)
+		s.enable(juliet, phone)
+		s.write()
+		_, section, _ := strings.Cut(s.says(servicesPage), "When notifications failed")
+		section, _, _ = strings.Cut(section, "Errors in the last hour")
+		assert.Contains(s.t, section, fmt.Sprint("bad topic #", maxHit+9))
+	})
+}
+
 // The push service first hangs, and then fails in another way.
 func TestProblemsBeginWithFirstFailure(t *testing.T) {
 	for _, later := range []error{push.ErrNotReached, errBroken} {
