@@ -101,6 +101,20 @@ func TestDoubleClickActsOnce(t *testing.T) {
 	}
 }
 
+// The operator does not wait for the answer, and presses another button.
+func TestOtherButtonActsDuringWait(t *testing.T) {
+	first, second := buttons["wake"], buttons["enable-again"]
+	s := openButton(t, first.page, first.css)
+	s.run(`addEventListener("submit", (e) => {
+		window.sent = (window.sent ?? 0) + !e.defaultPrevented;
+		e.preventDefault();
+	})`)
+	for _, css := range []string{first.css, second.css, second.css} {
+		s.do(withElement(css, `e.click()`))
+	}
+	assert.Equal(t, 2, eval[int](s, `window.sent`))
+}
+
 // The server is so quick that the second click hits a link of the next page.
 func TestDoubleClickStaysOnConfirmation(t *testing.T) {
 	b := buttons["enable-again"]
