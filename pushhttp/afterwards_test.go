@@ -442,9 +442,9 @@ func TestLargeIncidentKeepsItsTexts(t *testing.T) {
 		s.replies.set(phone.Node, nil)
 		s.enable(juliet, phone)
 		s.write()
-		_, section, _ := strings.Cut(s.says(servicesPage), "When notifications failed")
-		section, _, _ = strings.Cut(section, "Errors in the last hour")
-		assert.Contains(s.t, section, fmt.Sprint("bad topic #", maxHit+9))
+		for _, i := range []int{7, 8, 9} {
+			s.shows(servicesPage, fmt.Sprint("bad topic #", maxHit+i))
+		}
 	})
 }
 
