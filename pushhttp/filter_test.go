@@ -110,6 +110,22 @@ func TestWaitForAcknowledgementIsNoProblem(t *testing.T) {
 	})
 }
 
+// The server has no timeout for acknowledgements, and only notices after a
+// quarter of an hour that the phone's connection is dead.
+func TestLongWaitForConnectionIsProblem(t *testing.T) {
+	onStage(t, push.Config{}, func(s *stage) {
+		s.host.AckTimeout = -1
+		c := s.login("phone", "token")
+		manageStream(c)
+		s.write(c)
+		time.Sleep(14 * time.Minute)
+		c.Disconnected()
+		time.Sleep(time.Minute)
+		s.shows(userPage, "15 min late")
+		s.shows("accounts?only=trouble", juliet)
+	})
+}
+
 // The list only looks for the problems of the users that it shows.
 func TestSecondPageOfUsersHasProblems(t *testing.T) {
 	onStage(t, push.Config{}, func(s *stage) {

@@ -14,6 +14,10 @@ import (
 // This file says what is a problem, for all pages and for pushreplay. The
 // answer never depends on what an operator has asked for.
 
+// maxAckWait is the longest wait for a connected client's acknowledgement that
+// counts as a delay on purpose. A server usually waits 30 seconds.
+const maxAckWait = 2 * time.Minute
+
 // isProblem reports whether the device needed a notification of the message,
 // and has not got it in time and at the first try. A delay on purpose does not
 // count.
@@ -25,8 +29,8 @@ func (f *delivery) isProblem(now time.Time) bool {
 	case w.mark.trouble(), f.failures() != nil:
 		return true
 	case f.publish.accepted():
-		// This includes the time in which a connection could still confirm it.
-		onPurpose := time.Duration(max(f.publish.due-f.of.decided.UnixNano(), 0))
+		began := max(f.of.decided.UnixNano(), f.notify.nanos-int64(maxAckWait))
+		onPurpose := time.Duration(max(f.publish.due-began, 0))
 		return f.of.alerts && f.lateness()-onPurpose >= lateAfter
 	}
 	return w.mark == MarkWaiting && f.status != nil && metrics.IsLate(f.status, now)
