@@ -156,6 +156,26 @@ func TestMovedQueueOutlastsRestart(t *testing.T) {
 	})
 }
 
+// A session moves on before its client has acknowledged the queue.
+func TestMovedQueueLeavesNoRows(t *testing.T) {
+	bubble(t, func(first *world) {
+		next := newWorld(first.t, 1)
+		phone := first.connect("juliet", "phone")
+		first.drop(phone)
+		first.connect("romeo", "balcony").Chat("juliet@localhost", "Good night")
+		first.move(phone, next)
+		next.move(phone, first)
+		first.ok(next.srv.db.Settle())
+		var left int
+		first.ok(next.srv.db.ReadValue(&left, "SELECT count(*) FROM message"))
+		assert.Zero(first.t, left, "the message stays stored")
+
+		phone = first.resume(phone)
+		defer phone.Close()
+		assert.NotZero(first.t, first.timeOfNextText(phone))
+	})
+}
+
 // Stanzas that were held back move with their session. They do not wake the
 // phone, and do not follow a newer one.
 func TestMoveKeepsHeldStanzas(t *testing.T) {
