@@ -18,7 +18,8 @@ import (
 )
 
 // BenchmarkAcknowledge confirms 100 messages with the size of those of OMEMO,
-// while others still wait. The server does that under its only lock.
+// while others still wait. The server does that under its only lock. On an AMD
+// EPYC, it takes 4 to 5 ms with either backlog.
 func BenchmarkAcknowledge(b *testing.B) {
 	message := fmt.Appendf(nil, `<message from="romeo@example.net" to=%q><body>%s</body></message>`,
 		juliet, strings.Repeat("a", 1900))
