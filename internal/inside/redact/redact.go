@@ -112,7 +112,8 @@ func stanza(st *push.Stanza, account string, nicks Nicks) {
 
 // hiddenInLog returns what Details.Hidden keeps of the texts of st.
 func hiddenInLog(st *push.Stanza, account string, nicks Nicks) string {
-	text, hidden := st.Body, Hidden(st)
+	text := st.Body
+	hidden := Hidden(st)
 	// A snapshot redacts the stanzas of the log once more.
 	if isChecksum(hidden) && (text == "" || text == removed) {
 		return hidden
