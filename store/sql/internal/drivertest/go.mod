@@ -7,8 +7,8 @@ require (
 	github.com/lib/pq v1.12.3
 	github.com/mattn/go-sqlite3 v1.14.58
 	github.com/stretchr/testify v1.12.1
-	github.com/xmpp-push/push v0.0.0-20270110053941-1961b82bd8d9
-	github.com/xmpp-push/push/store/sql v0.0.0-20270110053941-1961b82bd8d9
+	github.com/xmpp-push/push v0.0.0-20270110151356-68fbbfafc78b
+	github.com/xmpp-push/push/store/sql v0.0.0-20270110151356-68fbbfafc78b
 )
 
 require (
